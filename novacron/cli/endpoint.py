@@ -1,4 +1,4 @@
-"""Where a node's REST interface is, how a command connects to it, and whose fault a failure is.
+"""Connects to a node's REST API and diagnoses connection failures.
 
 http.client, ssl and Trio are imported by the methods that use them: not every command connects.
 """
@@ -27,32 +27,32 @@ if TYPE_CHECKING:
     from novacron.proxies import Proxy
 
 DEFAULT_PORT = 7400
-"""Of an address without scheme and port: the default of ``api.port``."""
+"""The default of ``api.port``, used for an address without scheme and port."""
 
 _CONNECT_SECONDS = 10.0
-"""For the connection of a WebSocket, and for the one that looks at a certificate's dates."""
+"""For WebSocket connections and for the probe of a certificate's dates."""
 _NAME_MISMATCH = (62, 64)
-"""OpenSSL's verification codes for a host name and an IP address that a certificate lacks."""
+"""OpenSSL's verification codes for a host name or IP address mismatch."""
 _NOT_TLS = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE", "PACKET_LENGTH_TOO_LONG")
 _OLD_TLS = ("TLSV1_ALERT_PROTOCOL_VERSION", "UNSUPPORTED_PROTOCOL")
 
 
 def parse_address(text: str) -> urls.Url:
-    """A node's ``HOST[:PORT]`` or URL. Raises NodeRefusedError."""
+    """Parse a node's ``HOST[:PORT]`` or URL. Raises NodeRefusedError if it is invalid."""
     try:
         url = urls.parse(text)
         if url.scheme not in ("", *urls.DEFAULT_PORTS):
-            raise ValueError("its scheme is neither https nor http")
+            raise ValueError("the scheme must be https or http")
         if url.userinfo or "@" in url.path or url.query:
-            raise ValueError("it has a user or a query; a token belongs in --token-file")
+            raise ValueError("user and query parts are not allowed; pass a token with --token-file")
     except ValueError as exc:
         raise NodeRefusedError(
-            # With one of these it may hold a secret.
-            "cannot use the address" + ("" if "@" in text or "?" in text else f" {text}"),
-            why=f"it is not HOST:PORT or a URL: {exc}",
-            remedy="write it like node-a:7400, [::1]:7400 or https://example.org/novacron",
+            # A user or query part may contain a secret.
+            "invalid address" + ("" if "@" in text or "?" in text else f" {text}"),
+            why=f"expected HOST:PORT or a URL: {exc}",
+            remedy="use a form such as node-a:7400, [::1]:7400 or https://example.org/novacron",
         ) from None
-    # People paste the URL that their programs call.
+    # Accept a pasted API base URL.
     return url._replace(path=url.prefix.removesuffix("/api/v1"))
 
 
@@ -61,19 +61,19 @@ def port_of(url: urls.Url) -> int:
 
 
 class Endpoint:
-    """The address of a node, and the connections to it."""
+    """A node's REST address and the settings for connecting to it."""
 
     def __init__(self, address: str, ca_file: Path | None, *, tls: bool) -> None:
         self.address = address
         """HOST:PORT."""
         self.tls = tls
         self.prefix = ""
-        """The path below which a gateway serves the node, without a slash at its end."""
+        """The path prefix under which a gateway serves the node, without a trailing slash."""
         self.proxy = ""
         """The context's setting: a proxy's URL, ``env``, or empty to connect directly."""
         self.ca_file = ca_file
         self.ca_pem = ""
-        """The content of *ca_file*, where this process cannot read that itself."""
+        """The contents of *ca_file*, if this process cannot read the file itself."""
 
     @property
     def scheme(self) -> str:
@@ -88,10 +88,10 @@ class Endpoint:
         return urls.host_header(*split_address(self.address), self.scheme)
 
     def connect(self, deadline: float) -> http.client.HTTPConnection:
-        """An open connection, after the TLS handshake.
+        """Open an HTTP connection to the node, including the TLS handshake.
 
         Raises:
-          ApiError: there is none, so no request was sent.
+          ApiError: The connection failed, so no request was sent.
         """
         context = self.tls_context()
         try:
@@ -100,7 +100,7 @@ class Endpoint:
             raise self._not_connected(exc, context, deadline) from exc
 
     async def connect_stream(self) -> trio.SocketStream | trio.SSLStream[trio.SocketStream]:
-        """As :meth:`connect`, for a WebSocket. The caller limits the handshake's time."""
+        """Open a Trio stream to the node for a WebSocket; the caller times out the handshake."""
         import trio
 
         from novacron import outbound
@@ -132,69 +132,70 @@ class Endpoint:
         ) from cause
 
     def failure(self, exc: BaseException, deadline: float) -> ApiError:
-        """The error for *exc*, which an open connection raised."""
+        """Convert an exception from an open connection to an ApiError."""
         import http.client
 
         if isinstance(exc, http.client.RemoteDisconnected):
             return NodeUnreachableError(
-                f"the node at {self._route()} hung up",
-                why="it closed the connection instead of answering"
-                + ("" if self.tls else ", as one does that speaks TLS only"),
-                remedy="look at its log"
+                f"the node at {self._route()} closed the connection",
+                why="no response was sent" + ("" if self.tls else "; the node may require TLS"),
+                remedy="check the node's log"
                 if self.tls
                 else f"use --address https://{self.address}, or the node's own --config",
                 key="" if self.tls else "api.tls",
             )
         if isinstance(exc, TimeoutError):
             return NodeUnreachableError(
-                f"the node at {self._route()} does not answer",
-                why=f"nothing came within {deadline:g} s",
-                remedy="look at its log; `--address` asks another node",
+                f"the node at {self._route()} is not responding",
+                why=f"timed out after {deadline:g} s",
+                remedy="check the node's log, or connect to another node with `--address`",
             )
         if isinstance(exc, http.client.HTTPException):
             return NodeAnswerError(
-                f"cannot understand the answer of {self._route()}",
-                why=f"it is not HTTP ({type(exc).__name__})",
-                remedy="check that --address names a NovaCron node's REST interface, and its TLS",
+                f"invalid response from {self._route()}",
+                why=f"the response is not HTTP ({type(exc).__name__})",
+                remedy="check that --address points to a NovaCron node's REST API, and whether that uses TLS",
             )
         return NodeUnreachableError(
             f"lost the connection to the node at {self._route()}",
             why=getattr(exc, "strerror", "") or str(exc),
-            remedy="check that it runs, and look at its log",
+            remedy="check that the node is running, and read its log",
         )
 
     def gateway_failure(self, status: int) -> ApiError:
-        """The error for a response with *status* that is no JSON: a node sends none such."""
+        """Return the error for a non-JSON response, which cannot have come from a node."""
         from novacron.outbound import status_text
 
-        remedy = "check that the address names a NovaCron node's REST interface, or its gateway"
+        remedy = "check that the address points to a NovaCron node's REST API or its gateway"
         if 300 <= status < 400:
-            remedy = "commands follow no redirect: check the address's scheme, port and path"
+            remedy = "redirects are not followed: check the address's scheme, port and path"
         elif status == 400 and not self.tls:
-            remedy = f"if it expects TLS, use https://{self.address}{self.prefix}"
+            remedy = f"if the server expects TLS, use https://{self.address}{self.prefix}"
         elif status in (401, 403):
-            remedy = "have the gateway pass the request and its Authorization header to the node"
+            remedy = (
+                "configure the gateway to pass the request and its Authorization header to the node"
+            )
         elif status == 404:
-            remedy = "end the address with the path below which the gateway serves the node"
+            remedy = "append the path prefix under which the gateway serves the node"
         elif status == 413:
             remedy = "raise the gateway's limit for request bodies (nginx: client_max_body_size)"
         elif status >= 429:
             remedy = "see the gateway's log"
         return NodeAnswerError(
-            f"a gateway or another web server at {self.url} answers instead of the node",
+            f"a gateway or another web server at {self.url} responded instead of the node",
             why=f"status {status_text(status)}, and the body is not JSON",
             remedy=remedy,
         )
 
     def has_proxy(self) -> bool:
-        """Whether a connection goes through a proxy, be that one's URL valid or not."""
+        """Return whether a proxy applies to this endpoint, even if its URL is invalid."""
         try:
             return bool(self.proxy and self._proxy())
         except OSError:
             return True
 
     def _proxy(self) -> Proxy | None:
-        """Raises ProxyError."""
+        """Return the proxy to use, if any. Raises ProxyError if its URL is invalid."""
         from novacron import proxies
 
         return proxies.select(self.proxy, self.scheme, split_address(self.address)[0])
@@ -213,7 +214,7 @@ class Endpoint:
     def _not_connected(
         self, exc: BaseException, context: ssl.SSLContext | None, deadline: float
     ) -> ApiError:
-        """The error for *exc*, which came before a request could be sent. May connect once more."""
+        """Convert a failure to connect to an ApiError; may reconnect to diagnose it."""
         import socket
         import ssl
 
@@ -225,11 +226,11 @@ class Endpoint:
         if isinstance(exc, ssl.SSLError) and context is not None:
             why, remedy = self._tls_fault(exc, context)
             return NodeUnreachableError(
-                f"cannot make a TLS connection to {self._route()}", why=why, remedy=remedy
+                f"cannot establish a TLS connection to {self._route()}", why=why, remedy=remedy
             )
         host = split_address(self.address)[0]
         why = outbound.reason(exc, host, deadline)
-        remedy = "check that it runs, or name its REST interface with --address"
+        remedy = "check that the node is running, or give its REST address with --address"
         if isinstance(exc, socket.gaierror | UnicodeError):
             remedy = "check the host name, and this host's DNS settings"
         if not self.proxy and (variable := proxies.unused_variable(self.scheme, host)):
@@ -242,7 +243,7 @@ class Endpoint:
         )
 
     def _tls_fault(self, exc: ssl.SSLError, context: ssl.SSLContext) -> tuple[str, str]:
-        """Cause and remedy of a failed handshake."""
+        """Return the cause and remedy of a failed TLS handshake."""
         from novacron import outbound
 
         if outbound.is_about_dates(exc):
@@ -254,23 +255,25 @@ class Endpoint:
             return found or (outbound.reason(exc, self.address, 0), COMPARE_CLOCKS)
         if message := getattr(exc, "verify_message", ""):
             if getattr(exc, "verify_code", 0) in _NAME_MISMATCH:
-                return message, "use an address that the certificate names"
+                return message, "use an address that is listed in the certificate"
             return message, (
-                "check --ca-file: it names the cluster's pki/ca.pem, or the CA of the gateway if "
-                "TLS ends at one"
+                "check --ca-file: use the cluster's pki/ca.pem, or the gateway's CA if a gateway terminates TLS"
             )
         reason = getattr(exc, "reason", None)
         if reason in _NOT_TLS:
-            return "it does not speak TLS", "check the port, or begin the address with http://"
+            return (
+                "the server does not use TLS",
+                "check the port, or begin the address with http://",
+            )
         if reason in _OLD_TLS:
-            return "it does not offer TLS 1.3, as every node does", "enable TLS 1.3 on the gateway"
+            return "the server does not support TLS 1.3", "enable TLS 1.3 on the gateway"
         return reason or str(exc), "see the log of the node, or of the gateway in front of it"
 
     def tls_context(self) -> ssl.SSLContext | None:
-        """Trusts the node's authority alone; None where the node is asked without TLS.
+        """Return a TLS context that trusts the configured CA, or None without TLS.
 
         Raises:
-          NodeUnreachableError: the authority's certificate cannot be used.
+          NodeUnreachableError: The CA certificate cannot be loaded.
         """
         if not self.tls:
             return None
@@ -284,25 +287,21 @@ class Endpoint:
                     context = ssl.create_default_context(cafile=self.ca_file)
         except (OSError, ssl.SSLError) as exc:
             raise NodeUnreachableError(
-                f"cannot use the authority's certificate {self.ca_file}",
-                why=getattr(exc, "strerror", None) or "it is not a PEM certificate",
-                remedy="name the right file with --ca-file",
+                f"cannot load the CA certificate {self.ca_file}",
+                why=getattr(exc, "strerror", None) or "not a PEM certificate",
+                remedy="pass the correct file with --ca-file",
             ) from exc
         context.minimum_version = ssl.TLSVersion.TLSv1_3
         return context
 
 
 def split_address(address: str) -> tuple[str, int]:
-    """Host and port of ``host:port`` or ``[v6]:port``.
-
-    Raises:
-      NodeRefusedError: it is neither.
-    """
+    """Split ``host:port`` or ``[v6]:port``. Raises NodeRefusedError if it is neither."""
     try:
         return addresses.split_address(address)
     except ValueError:
         raise NodeRefusedError(
-            f"cannot use the address {address}",
-            why="it is not HOST:PORT",
-            remedy="write it like 127.0.0.1:7400 or [::1]:7400",
+            f"invalid address {address}",
+            why="expected HOST:PORT",
+            remedy="use a form such as 127.0.0.1:7400 or [::1]:7400",
         ) from None

@@ -1,4 +1,4 @@
-"""``novacron hde index``: what the node knows about the blocks of files that it received."""
+"""``novacron hde index``: the deduplication index of received blocks."""
 
 from __future__ import annotations
 
@@ -14,21 +14,19 @@ from novacron.cli.stored import StoredNode, Subparsers, add_action
 if TYPE_CHECKING:
     from novacron.dwcp.hde.blocks.library import BlockLibrary
 
-_FILES = {"DATA_DIR/dwcp/blocks/": "the indexes; each may be deleted while the node is stopped"}
+_FILES = {"DATA_DIR/dwcp/blocks/": "index files; safe to delete while the node is stopped"}
 
 
 def register(actions: Subparsers) -> None:
-    """Add ``index`` to the actions of ``hde``."""
     parser = actions.add_parser(
         "index",
-        help="look at and clear the index of received blocks",
-        description="Look at and clear the index of the blocks of files that the node received: where it\n"
-        "looks for what need not be sent to it again. Each tenant has one of its own.",
+        help="Show or clear the deduplication index",
+        description="Show or clear the index of blocks in received files, which lets senders skip data that the\nnode already has. Each tenant has its own index.",
         formatter_class=Formatter,
         epilog=manual(
             examples=[
-                ("novacron hde index show", "how much is indexed, of which tenants"),
-                ("novacron hde index clear --tenant acme", "forget what one tenant has"),
+                ("novacron hde index show", "show the index size per tenant"),
+                ("novacron hde index clear --tenant acme", "clear one tenant's index"),
             ],
             files=_FILES,
         ),
@@ -37,20 +35,19 @@ def register(actions: Subparsers) -> None:
     show = add_action(
         below,
         "show",
-        "show what is indexed",
-        "Show for each tenant how many files and blocks are indexed, and what the index takes.",
+        "Show the index size per tenant",
+        "Show each tenant's number of indexed files and blocks, and the size of its index.",
         [("novacron hde index show --json", "for scripts")],
     )
     show.set_defaults(run=show_index)
     clear = add_action(
         below,
         "clear",
-        "forget what is indexed",
-        "Forget what is indexed, of one tenant or of all. No file is touched; what is sent next moves\n"
-        "whole, but for what is overwritten.",
-        [("novacron hde index clear --tenant acme", "of one tenant")],
+        "Clear the index",
+        "Clear the index of one or all tenants. No file is changed. Later transfers are sent in full,\nexcept where they overwrite an existing file.",
+        [("novacron hde index clear --tenant acme", "one tenant only")],
     )
-    clear.add_argument("--tenant", metavar="NAME", help="whose (default: everybody's)")
+    clear.add_argument("--tenant", metavar="NAME", help="tenant to clear (default: all)")
     clear.set_defaults(run=clear_index)
 
 
@@ -77,7 +74,7 @@ def show_index(args: argparse.Namespace) -> int:
     if args.json:
         print(as_json({"tenants": [each._asdict() for each in found]}))
     elif not found:
-        print("nothing is indexed")
+        print("the index is empty")
     else:
         print(table(("tenant", "files", "content", "blocks", "index"), rows))
     return 0
@@ -91,5 +88,5 @@ def clear_index(args: argparse.Namespace) -> int:
     if args.json:
         print(as_json({"cleared": args.tenant}))
     else:
-        print(f"Nothing of {args.tenant or 'any tenant'} is indexed any more.")
+        print(f"Cleared the index of {args.tenant or 'all tenants'}.")
     return 0

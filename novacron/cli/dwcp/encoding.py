@@ -1,4 +1,4 @@
-"""How a transfer was encoded, as a table and in sentences."""
+"""Formats a transfer's encoding statistics."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ SHOWN_DECISIONS = 8
 
 
 def encoding(coding: Mapping[str, Any]) -> str:
-    """*coding* is the member of a transfer that the API has under that name."""
+    """Format the ``coding`` field of a transfer as a table with notes."""
     if not coding["bytes"]:
-        return "encoding: nothing was encoded yet"
+        return "encoding: no data yet"
     rows = [_row(name, coding[way]) for way, name in _WAYS if coding[way]["chunks"]]
     chunks = sum(coding[way]["chunks"] for way, _ in _WAYS)
     rows.append(
         [
-            "in all",
+            "total",
             chunks,
             size(coding["bytes"]),
             size(coding["wire_bytes"]),
@@ -29,7 +29,7 @@ def encoding(coding: Mapping[str, Any]) -> str:
         ]
     )
     if coding["delta"]["chunks"]:
-        rows.append(_row("as differences", coding["delta"]))
+        rows.append(_row("delta", coding["delta"]))
     lines = [table(("encoding", "chunks", "content", "on the wire", "ratio"), rows)]
     lines += _notes(coding)
     spent = {stage: spent for stage, spent in coding["cpu_seconds"].items() if spent >= 0.0005}
@@ -39,7 +39,7 @@ def encoding(coding: Mapping[str, Any]) -> str:
         lines += ["", f"CPU: {total} ({stages})"]
     decisions = coding["decisions"]
     if decisions:
-        lines += ["", "last changes of the codec:"]
+        lines += ["", "recent codec changes:"]
         lines += [f"  {_decision(one)}" for one in decisions[-SHOWN_DECISIONS:]]
     return "\n".join(lines)
 
@@ -53,14 +53,14 @@ def _row(name: str, coded: Mapping[str, Any]) -> list[Any]:
 def _notes(coding: Mapping[str, Any]) -> list[str]:
     notes = []
     if coding["delta"]["chunks"]:
-        notes.append("differences are among lz4, zstd and raw as well")
+        notes.append("delta chunks are also counted under lz4, zstd and raw")
     if coding["refused_bases"]:
         notes.append(
-            f"{coding['refused_bases']} chunks were sent whole: the receiver held something else"
+            f"{coding['refused_bases']} chunks were sent in full: the receiver's base did not match"
         )
     if coding["budget_chunks"]:
         notes.append(
-            f"{coding['budget_chunks']} chunks were sent as they are: the CPU for encoding was used up "
+            f"{coding['budget_chunks']} chunks were sent raw: the encoding CPU budget was exhausted "
             "[dwcp.hde.cpu]"
         )
     return ["", *notes] if notes else []
@@ -70,7 +70,7 @@ def _decision(one: Mapping[str, Any]) -> str:
     at = time.strftime("%H:%M:%S", time.localtime(one["at"]))
     parts = [f"link {size(one['link_bps'])}/s" if one["link_bps"] else ""]
     if one["encode_bps"]:
-        parts.append(f"a thread encodes {size(one['encode_bps'])}/s")
+        parts.append(f"encoder {size(one['encode_bps'])}/s per thread")
     if one["ratio"] > 0:
         parts.append(ratio(one["ratio"]))
     figures = ", ".join(part for part in parts if part)

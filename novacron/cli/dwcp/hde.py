@@ -1,4 +1,4 @@
-"""``novacron hde``: what is encoded with, and training a dictionary for messages."""
+"""``novacron hde``: show codecs and train a message compression dictionary."""
 
 from __future__ import annotations
 
@@ -20,25 +20,23 @@ FAILED = 1
 
 
 def register(subparsers: Subparsers) -> None:
-    """Add ``hde`` and its actions."""
     parser = subparsers.add_parser(
         "hde",
-        help="what data and messages are encoded with",
-        description="Look at what this host encodes with, train a dictionary for the messages that\n"
-        "nodes send each other about transfers, and look at what receivers need not be sent again.",
+        help="Inspect compression and deduplication",
+        description="Show this host's codecs, train a compression dictionary for transfer control messages, and\nmanage the deduplication index.",
         formatter_class=Formatter,
         epilog=manual(
             examples=[
                 (
                     "novacron hde show",
-                    "are lz4 and zstd there, which dictionaries, which settings?",
+                    "show codecs, dictionaries and settings",
                 ),
                 (
                     "novacron hde train --from-traffic --output messages.zdict",
-                    "a dictionary from what this node sent and received",
+                    "train a dictionary on this node's traffic",
                 ),
             ],
-            files={"DATA_DIR/dwcp/messages/": "messages, while dwcp.hde.keep_messages is set"},
+            files={"DATA_DIR/dwcp/messages/": "messages recorded with dwcp.hde.keep_messages"},
         ),
     )
     actions = parser.add_subparsers(dest="action", metavar="ACTION", required=True)
@@ -46,49 +44,45 @@ def register(subparsers: Subparsers) -> None:
     show = add_action(
         actions,
         "show",
-        "show codecs, dictionaries and settings",
-        "Show the codecs for data and the versions of their libraries, the dictionaries for messages,\n"
-        "and dwcp.hde. Looks at this host; does not ask the node.",
+        "Show codecs, dictionaries and settings",
+        "Show the data codecs and their library versions, the message dictionaries, and the dwcp.hde\nsettings. Inspects this host; does not contact the node.",
         [("novacron hde show --json", "for scripts")],
-        {"0": "everything is there", "1": "a codec or dictionary is missing; it says why"},
+        {"0": "all are available", "1": "a codec or dictionary is missing; the reason is printed"},
     )
     show.set_defaults(run=show_encoding)
 
     train = add_action(
         actions,
         "train",
-        "make a dictionary for messages",
-        "Make a dictionary from messages, and say what it gains on some that it was not made from.\n"
-        "Copy the file to the nodes, and set dwcp.hde.dictionary to it: two nodes that have the same\n"
-        "one use it, others go on with the one that comes with the package. It holds parts of the\n"
-        "messages, so names of files too.",
+        "Train a message compression dictionary",
+        "Train a dictionary on sample messages and report its gain on held-out samples. Copy the file\nto the nodes and set dwcp.hde.dictionary to it. Two nodes use it if both have it; otherwise\nthey use the built-in dictionary. It contains fragments of messages, including file names.",
         [
             (
                 "novacron hde train --from-traffic --output messages.zdict",
-                "from what the node kept while dwcp.hde.keep_messages was set",
+                "from messages recorded with dwcp.hde.keep_messages",
             ),
             (
                 "novacron hde train --samples one/ --size 16384 --output messages.zdict",
-                "a larger one, from files of a message each",
+                "a larger dictionary, from one file per message",
             ),
         ],
-        {"0": "it is written", "1": "there are too few messages, or they cannot be read"},
+        {"0": "the dictionary was written", "1": "too few messages, or they are unreadable"},
     )
     source = train.add_mutually_exclusive_group(required=True)
     source.add_argument(
-        "--samples", metavar="DIR", type=Path, help="directory of files, each of them a message"
+        "--samples", metavar="DIR", type=Path, help="directory with one file per message"
     )
     source.add_argument(
-        "--from-traffic", action="store_true", help="the messages that this host's node kept"
+        "--from-traffic", action="store_true", help="use the messages that the node recorded"
     )
     train.add_argument(
-        "--output", metavar="FILE", type=Path, required=True, help="where to write it"
+        "--output", metavar="FILE", type=Path, required=True, help="dictionary file to write"
     )
     train.add_argument(
         "--size",
         metavar="BYTES",
         type=int,
-        help="of the dictionary at most, 1024 to 262144 (default: 8192)",
+        help="maximum dictionary size, 1024 to 262144 (default: 8192)",
     )
     train.set_defaults(run=train_dictionary)
     block_index.register(actions)
@@ -108,7 +102,7 @@ def show_encoding(args: argparse.Namespace) -> int:
         [one["codec"], "no" if one["why"] else "yes", one["version"] or None, one["why"] or None]
         for one in codecs
     ]
-    print(table(("codec of data", "usable", "library", "why not"), rows, prose=True))
+    print(table(("data codec", "usable", "library", "reason"), rows, prose=True))
     print()
     columns = ("id", "origin", "bytes", "sha256", "file")
     dictionaries = [
@@ -144,23 +138,23 @@ def train_dictionary(args: argparse.Namespace) -> int:
         raise TrainingError(
             f"cannot write {args.output}",
             why=exc.strerror or str(exc),
-            remedy="name a file in a directory that is there and may be written",
+            remedy="choose a file in an existing, writable directory",
         ) from exc
     print(as_json(_as_json(trained, args.output)) if args.json else _words(trained, args.output))
     return 0
 
 
 def _kept(args: argparse.Namespace) -> Path:
-    """Raises TrainingError: this host's node keeps none."""
+    """Return the directory of recorded messages. Raises TrainingError if there is none."""
     from novacron.cli.stored import StoredNode
     from novacron.dwcp.hde.errors import TrainingError
 
     directory: Path = StoredNode(args, change=False).directory.root / "dwcp" / "messages"
     if not directory.is_dir():
         raise TrainingError(
-            "there are no messages to train from",
-            why=f"the node has kept none in {directory}",
-            remedy="set it, restart the node, and come back when some transfers were made",
+            "no messages to train on",
+            why=f"the node has recorded none in {directory}",
+            remedy="set dwcp.hde.keep_messages, restart the node, run some transfers and retry",
             key="dwcp.hde.keep_messages",
         )
     return directory
@@ -170,19 +164,19 @@ def _words(trained: Trained, path: Path) -> str:
     made, gain = trained.dictionary, trained.gain
     saved = 1 - gain.trained / gain.shipped if gain.shipped else 0.0
     verdict = (
-        f"{saved:.1%} fewer bytes than with the shipped one"
+        f"{saved:.1%} smaller than with the built-in dictionary"
         if saved > 0
-        else "no fewer bytes than with the shipped one: not worth to be used"
+        else "no smaller than with the built-in dictionary; not worth using"
     )
     lines = [
         f"{path}: dictionary {made.id} of {len(made.content)} bytes, from {trained.samples} messages",
-        f"{gain.messages} messages that it was not made from: {verdict}",
+        f"{gain.messages} held-out messages: {verdict}",
         table(
-            ("", "bytes", "of plain"),
+            ("", "bytes", "relative"),
             [
-                ["plain", size(gain.plain), "100%"],
-                ["shipped", size(gain.shipped), _share(gain.shipped, gain.plain)],
-                ["this one", size(gain.trained), _share(gain.trained, gain.plain)],
+                ["uncompressed", size(gain.plain), "100%"],
+                ["built-in", size(gain.shipped), _share(gain.shipped, gain.plain)],
+                ["trained", size(gain.trained), _share(gain.trained, gain.plain)],
             ],
         ),
     ]

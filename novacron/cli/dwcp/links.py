@@ -1,4 +1,4 @@
-"""``novacron links``: how fast the ways to other nodes are and will be, and who gets how much."""
+"""``novacron links``: measured and predicted link bandwidth, and how it is shared."""
 
 from __future__ import annotations
 
@@ -15,17 +15,15 @@ from novacron.cli.times import clock, latest
 
 
 def register(subparsers: Subparsers) -> None:
-    """Add ``links``."""
     parser = add_node_action(
         subparsers,
         "links",
         show,
-        "how fast the links to other nodes are and will be",
-        "Show each link that this node sends on: its rate now, the band of the next 30 s, what\n"
-        "predicts it and why; then the transfers and moves that share it.",
+        "Show measured and predicted link bandwidth",
+        "Show each outgoing link: its current rate, the predicted range for the next 30 s, and which\npredictor is used and why. Then list the transfers and migrations that share it.",
         [
-            ("novacron links", "rates, predictions, and who is held back for a deadline"),
-            ("novacron links --json", "with the last samples and their bands"),
+            ("novacron links", "show rates, predictions and throttled flows"),
+            ("novacron links --json", "include recent samples and predicted ranges"),
         ],
     )
     add_asking_options(parser, passed_on=False)
@@ -37,13 +35,13 @@ def show(args: argparse.Namespace) -> int:
     if args.json:
         print(as_json(answer))
     elif not links:
-        print("no links yet: one is measured while files or machines are sent over it")
+        print("no links yet: a link is measured during transfers and migrations")
     else:
-        columns = ("to", "state", "now", "next 30 s", "measured", "expert", "why")
+        columns = ("to", "state", "rate", "next 30 s", "measured", "predictor", "reason")
         print(table(columns, [_link(link) for link in links], least=("measured",), prose=True))
         if flows := [_flow(link, flow) for link in links for flow in link["flows"]]:
             print()
-            print(table(("to", "what", "now", "held to", "floor", "deadline"), flows))
+            print(table(("to", "flow", "rate", "limit", "floor", "deadline"), flows))
     return 0
 
 
@@ -68,7 +66,7 @@ def _flow(link: Mapping[str, Any], flow: Mapping[str, Any]) -> list[Any]:
     name = flow["name"]
     return [
         link["name"],
-        f"move of {name}" if flow["kind"] == "move" else f"transfer {name[:SHORT_ID]}",
+        f"migration of {name}" if flow["kind"] == "move" else f"transfer {name[:SHORT_ID]}",
         *(_rate(flow[key]) for key in ("rate_bps", "held_bps", "floor_bps")),
         clock(flow["deadline_at"], precise=True),
     ]

@@ -1,4 +1,4 @@
-"""``novacron mode``: which kind of network the node found itself in, and what it measured to say so."""
+"""``novacron mode``: the detected network mode and the measurements behind it."""
 
 from __future__ import annotations
 
@@ -16,18 +16,15 @@ from novacron.config.options import add_configuration_options
 
 
 def register(subparsers: Subparsers) -> None:
-    """Add ``mode``."""
     parser = subparsers.add_parser(
         "mode",
-        help="the network mode, and the paths it comes from",
-        description="Show the node's network mode (datacenter, internet or hybrid), whether it was\n"
-        "measured, and why; then the path to each peer: round trip, jitter, loss, rate, the\n"
-        "scores of each mode. Where nothing was measured it says so, and gives no number.",
+        help="Show the network mode and path measurements",
+        description="Show the node's network mode (datacenter, internet or hybrid), whether it was measured, and\nthe reason. Then list the path to each peer: round-trip time, jitter, loss, rate and the\nscore of each mode. Paths without measurements are marked unmeasured.",
         formatter_class=Formatter,
         epilog=manual(
             examples=[
-                ("novacron mode", "datacenter, internet or hybrid? Says who?"),
-                ("novacron mode --watch", "again each time a mode changes, until Ctrl-C"),
+                ("novacron mode", "show the mode and the reason"),
+                ("novacron mode --watch", "print each mode change until Ctrl-C"),
                 ("novacron mode --json | jq .mode", "for scripts"),
             ]
         ),
@@ -45,7 +42,7 @@ def show(args: argparse.Namespace) -> int:
 
 
 def _essence(answer: Mapping[str, Any]) -> tuple[Any, ...]:
-    """What makes two answers different for who watches."""
+    """Return the fields whose change makes ``--watch`` print the response again."""
     paths = sorted((str(p.get("peer")), str(p.get("mode"))) for p in items_of(answer, "paths"))
     return answer.get("mode"), answer.get("measured"), paths
 

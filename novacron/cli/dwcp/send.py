@@ -1,4 +1,4 @@
-"""``novacron send`` and ``novacron receive``: files to another node, and from one."""
+"""``novacron send`` and ``novacron receive``: transfer files between nodes."""
 
 from __future__ import annotations
 
@@ -37,99 +37,97 @@ from novacron.errors import ApiError, ConflictError, NovaCronError, UnavailableE
 
 FAILED = 1
 _MOST_LISTED = 20
-_RENAME = "rename it, for example with convmv"
+_RENAME = "rename the file, for example with convmv"
 
 _EXIT_CODES = {
-    "0": "everything is there, and was checked",
-    "1": "it failed, was cancelled, or something was left out; standard error says why",
+    "0": "all files were transferred and verified",
+    "1": "failed, cancelled, or files were skipped; see standard error",
     "130": "interrupted: the transfer was cancelled",
 }
 _FILES = {
-    "DATA_DIR/run/node.json": "where the running node serves",
-    "DATA_DIR/transfers/": "what paths of a node are relative to, unless dwcp.amst.directories is set",
-    "PATH/.NAME.XXXXXXXX.novacron-part": "a file that is not complete yet",
+    "DATA_DIR/run/node.json": "the running node's addresses",
+    "DATA_DIR/transfers/": "base of relative paths on a node, unless dwcp.amst.directories is set",
+    "PATH/.NAME.XXXXXXXX.novacron-part": "a partly received file",
 }
 
 
 class TransferFailedError(ApiError, UnavailableError):
-    """A transfer ended without being done."""
+    """A transfer failed."""
 
     code = "cli.transfer_failed"
 
 
 class TransferIncompleteError(ApiError, UnavailableError):
-    """A transfer is done, and something was left out of it."""
+    """A transfer finished, but skipped some files."""
 
     code = "cli.transfer_incomplete"
 
 
 class TransferCancelledError(ApiError, ConflictError):
-    """Somebody cancelled it."""
+    """A transfer was cancelled."""
 
     code = "cli.transfer_cancelled"
 
 
 def register(subparsers: Subparsers) -> None:
-    """Add ``send`` and ``receive``."""
     send_parser = _add(
         subparsers,
         "send",
-        "send files to another node",
-        "Have the node of this host send files to another one, and show how it goes. A file has its\n"
-        "name at the other end when all of it is there and was checked. Interrupted transfers\n"
-        "continue by themselves, also over a restart of either node.",
+        "Send files to another node",
+        "Send files from the local node to another node and show the progress. A file gets its final\nname only when it is complete and verified. Interrupted transfers resume automatically, even\nafter either node restarts.",
         [
-            ("novacron send disk.qcow2 node-2:images/", "into a directory there"),
-            ("novacron send -r templates 7669:/srv/images/", "a directory, to a node by its id"),
-            ("novacron send --limit 200Mbit --detach big.img node-2:big.img", "gently, and later"),
-            ("novacron send --overwrite disk.img node-2:disk.img", "a new version: what changed"),
-            ("novacron send --codec off vault.img node-2:", "nothing about its content shows"),
+            ("novacron send disk.qcow2 node-2:images/", "into a remote directory"),
+            ("novacron send -r templates 7669:/srv/images/", "a directory, to a node given by id"),
+            (
+                "novacron send --limit 200Mbit --detach big.img node-2:big.img",
+                "rate-limited, in the background",
+            ),
+            ("novacron send --overwrite disk.img node-2:disk.img", "send only the changes"),
+            (
+                "novacron send --codec off vault.img node-2:",
+                "no compression, so size reveals nothing",
+            ),
             ("novacron send a.img b.img [2001:db8::2]:7401:in/", "two files, to an address"),
         ],
     )
     send_parser.add_argument(
-        "paths", nargs="+", metavar="PATH", help="file of this host, or directory with --recursive"
+        "paths", nargs="+", metavar="PATH", help="local file, or directory with --recursive"
     )
     send_parser.add_argument(
         "target",
         metavar="NODE:PATH",
-        help="where to: the node's id, the first characters of one, or host[:port] of its peer "
-        "listener; then a path in its dwcp.amst.directories, relative to the first. With / at its "
-        "end, or for several files, a directory",
+        help="destination: a node id, id prefix or host[:port] of its peer listener, then a path inside its dwcp.amst.directories, relative to the first. The path is a directory if it ends in / or several files are sent",
     )
     send_parser.add_argument(
         "--codec",
         type=codec,
         metavar="CODEC",
-        help="how it is encoded: auto (what gets it over soonest), off (as it is; for machines whose "
-        "content must not show in the size of what is sent), lz4, zstd, zstd:LEVEL (default: "
-        "dwcp.hde.codec)",
+        help="compression: auto (fastest overall), off (for data whose content must not show in the transfer size), lz4, zstd, zstd:LEVEL (default: dwcp.hde.codec)",
     )
     send_parser.add_argument(
         "--floor",
         type=rate,
         dest="floor_bps",
         metavar="RATE",
-        help="the rate that other traffic on the link must leave to it: 20M, 200Mbit",
+        help="minimum bandwidth to reserve against other traffic on the link: 20M, 200Mbit",
     )
     send_parser.set_defaults(run=send)
 
     receive_parser = _add(
         subparsers,
         "receive",
-        "receive files from another node",
-        "Have another node send files to the node of this host, and show how it goes. They must lie\n"
-        "in the other node's dwcp.amst.directories. For the rest it is as `novacron send`.",
+        "Receive files from another node",
+        "Fetch files from another node to the local node and show the progress. The files must be\ninside the other node's dwcp.amst.directories. Otherwise this works like `novacron send`.",
         [
-            ("novacron receive node-2:images/disk.qcow2 .", "into this directory"),
-            ("novacron receive -r 7669:templates /srv/images/", "a directory, with what it holds"),
+            ("novacron receive node-2:images/disk.qcow2 .", "into the current directory"),
+            ("novacron receive -r 7669:templates /srv/images/", "a directory and its contents"),
         ],
     )
     receive_parser.add_argument(
-        "sources", nargs="+", metavar="NODE:PATH", help="what to receive, all from one node"
+        "sources", nargs="+", metavar="NODE:PATH", help="files to receive, all from one node"
     )
     receive_parser.add_argument(
-        "path", metavar="PATH", help="where to, on this host; a directory with / at its end"
+        "path", metavar="PATH", help="local destination; end a directory with /"
     )
     receive_parser.set_defaults(run=receive)
 
@@ -149,41 +147,38 @@ def _add(
         epilog=manual(examples=examples, files=_FILES, exit_codes=_EXIT_CODES),
     )
     parser.add_argument(
-        "-r", "--recursive", action="store_true", help="directories with what they hold"
+        "-r", "--recursive", action="store_true", help="transfer directories recursively"
     )
     parser.add_argument(
         "--limit",
         type=rate,
         default=0,
         metavar="RATE",
-        help="bytes a second at most: 500k, 10M, 1.5G (thousands), 64MiB (of 1024), or bits: "
-        "800Mbit (default: none)",
+        help="rate limit in bytes per second: 500k, 10M, 1.5G (decimal), 64MiB (binary), or in bits: 800Mbit (default: none)",
     )
     parser.add_argument(
         "--priority",
         choices=("urgent", "normal", "background"),
         default="normal",
-        help="its share of a link beside others, 16 to 4 to 1 (default: %(default)s)",
+        help="share of the link, weighted 16:4:1 (default: %(default)s)",
     )
     parser.add_argument(
         "--deadline",
         type=duration,
         metavar="TIME",
-        help="fail if it is not done in 90s, 30m, 12h or 2d; others on its link make room for it "
-        "(default: never)",
+        help="fail unless finished within TIME (90s, 30m, 12h, 2d); other traffic on the link is throttled to meet it (default: none)",
     )
-    parser.add_argument("--overwrite", action="store_true", help="replace files that are there")
+    parser.add_argument("--overwrite", action="store_true", help="replace existing files")
     parser.add_argument(
         "--on-change",
         choices=("refuse", "restart"),
         default="refuse",
-        help="when a file changes while it is sent: fail, or send it anew (default: %(default)s)",
+        help="if a file changes during the transfer: fail, or resend it (default: %(default)s)",
     )
     parser.add_argument(
         "--dedup",
         choices=("auto", "always", "never"),
-        help="whether the receiver copies matching blocks from its other files instead "
-        "(default: dwcp.hde.dedup)",
+        help="let the receiver copy matching blocks from its other files (default: dwcp.hde.dedup)",
     )
     parser.add_argument(
         "--tenant",
@@ -192,29 +187,31 @@ def _add(
         "dwcp.hde.tenant)",
     )
     parser.add_argument(
-        "--detach", action="store_true", help="print the transfer's id and leave it to the node"
+        "--detach", action="store_true", help="print the transfer id and exit without waiting"
     )
-    parser.add_argument("--quiet", action="store_true", help="print nothing but errors")
+    parser.add_argument("--quiet", action="store_true", help="print only errors")
     add_node_options(parser)
     add_configuration_options(parser)
     return parser
 
 
 def send(args: argparse.Namespace) -> int:
-    node, path = split_target(require_utf8(args.target, "give it a name in UTF-8 there"))
+    node, path = split_target(require_utf8(args.target, "use a UTF-8 destination name"))
     if len(args.paths) > 1 or path.endswith(("/", "/.")):
         for one in args.paths:
             name = os.path.basename(one.rstrip("/"))
-            require_utf8(name, f"send it alone as {node}:NAME with a name in UTF-8, or {_RENAME}")
+            require_utf8(
+                name, f"send the file separately as {node}:NAME with a UTF-8 name, or {_RENAME}"
+            )
     with Staging(args, detaching_option="--detach" if args.detach else "") as staging:
         paths = [_source(staging, one, recursive=args.recursive) for one in args.paths]
         request = {"direction": "send", "node": node, "paths": paths, "path": path}
         status = _run(args, request)
     if staging.skipped:
         raise TransferIncompleteError(
-            f"not everything was sent: {len(staging.skipped)} left out",
+            f"transfer incomplete: {len(staging.skipped)} skipped",
             why="\n".join(map(cell, staging.skipped[:_MOST_LISTED])),
-            remedy="all the others are there. Make these readable, and name what links lead to",
+            remedy="all other files were sent; make these readable, and send the targets of symbolic links directly",
         )
     return status
 
@@ -230,7 +227,7 @@ def _source(staging: Staging, text: str, *, recursive: bool) -> str:
 
 def receive(args: argparse.Namespace) -> int:
     node, paths = split_sources(
-        [require_utf8(one, f"on its node, {_RENAME}") for one in args.sources]
+        [require_utf8(one, f"on the source node, {_RENAME}") for one in args.sources]
     )
     with rights.reading(args.path):
         path = local_path(args.path)
@@ -239,7 +236,7 @@ def receive(args: argparse.Namespace) -> int:
     with Staging(args, detaching_option="--detach" if args.detach else "") as staging:
         inbox = staging.destination(args.path, is_utf8=locales.is_utf8(path))
         if inbox is None:
-            require_utf8(path, "receive it elsewhere, and move it")
+            require_utf8(path, "receive to another path, then move the files")
             return _run(args, request)
         into = is_directory or len(paths) > 1 or paths[0].endswith("/.")
 
@@ -285,8 +282,7 @@ def _run_on(
         view = follower.client.post("transfers", request, f"{request['direction']} the files")
     except KeyboardInterrupt:
         print(
-            "novacron: interrupted before the node told the transfer's id; see `novacron transfers` "
-            "whether it began",
+            "novacron: interrupted before the node returned a transfer id; check with `novacron transfers` whether the transfer started",
             file=sys.stderr,
         )
         return EXIT_INTERRUPTED
@@ -301,9 +297,9 @@ def _run_on(
         return _cancel(follower, view["id"])
     except (NodeUnreachableError, NodeNotRunningError) as error:
         raise OutcomeUnknownError(
-            f"lost track of transfer {view['id']}, which may still be under way",
+            f"lost track of transfer {view['id']}, which may still be running",
             why=f"{error.what}: {error.why}",
-            remedy=f"once the node is back, `novacron transfers watch {view['id']}` shows how it ends",
+            remedy=f"when the node is reachable again, run `novacron transfers watch {view['id']}`",
         ) from error
     screen.close()
     if when_done is not None and view["state"] == "done":
@@ -318,11 +314,10 @@ def _cancel(follower: Follower, id: str) -> int:
         from novacron.cli.output.failure import print_error
 
         print_error(error)
-        print(f"novacron: transfer {id} may still be under way", file=sys.stderr)
+        print(f"novacron: transfer {id} may still be running", file=sys.stderr)
         return EXIT_INTERRUPTED
     print(
-        f"novacron: cancelled transfer {id}. With --detach it goes on without this command, and "
-        "`novacron transfers watch` shows it.",
+        f"novacron: cancelled transfer {id}. Use --detach to run a transfer in the background, and `novacron transfers watch` to follow it.",
         file=sys.stderr,
     )
     return EXIT_INTERRUPTED
@@ -337,25 +332,24 @@ def _report(view: View, args: argparse.Namespace) -> int:
         print(summary(view))
     if view["files_skipped"] and not args.json:
         raise TransferIncompleteError(
-            f"not everything was {verb(view)}: {view['files_skipped']} left out",
+            f"not all files were {verb(view)}: {view['files_skipped']} skipped",
             why=left_out(view),
-            remedy="all the others are there. Let the user the node runs as read what it could not, and "
-            "name what links lead to",
+            remedy="all other files were transferred; make these readable by the node's user, and give the targets of symbolic links directly",
         )
     return 0 if is_complete(view) else FAILED
 
 
 def left_out(view: View) -> str:
-    """A line for each skipped file that the node names."""
+    """Return one line for each skipped file that the node reports."""
     lines = [f"{cell(each['path'])}: {cell(each['why'])}" for each in view["skipped"]]
     more = view["files_skipped"] - len(lines)
     if more:
-        lines.append(f"and {more} more" if lines else f"{more} in all")
+        lines.append(f"and {more} more" if lines else f"{more} in total")
     return "\n".join(lines)
 
 
 def raise_failure(view: View) -> None:
-    """Raise the node's reason as TransferFailedError or TransferCancelledError."""
+    """Raise TransferFailedError or TransferCancelledError with the node's reason."""
     kind = TransferCancelledError if view["state"] == "cancelled" else TransferFailedError
     verb = "was cancelled" if view["state"] == "cancelled" else "failed"
     why = [cell(view["why"])] if view["why"] else []

@@ -1,4 +1,4 @@
-"""``novacron dwcp``: what data moves with, as wanted and as it is, and the links with their streams."""
+"""``novacron dwcp``: the configured and actual data transport, its links and streams."""
 
 from __future__ import annotations
 
@@ -16,18 +16,15 @@ from novacron.config.options import add_configuration_options
 
 
 def register(subparsers: Subparsers) -> None:
-    """Add ``dwcp``."""
     parser = subparsers.add_parser(
         "dwcp",
-        help="what the node moves data with",
-        description="Show what the node moves data with: protocol, encryption and RDMA as the\n"
-        "configuration wants them, as they are, and why they differ; then each link to\n"
-        "another node, and with --streams each of its streams.",
+        help="Show the data transport and its links",
+        description="Show the configured and actual protocol, encryption and RDMA of the data transport, and why\nthey differ. Then list each link to another node and, with --streams, its streams.",
         formatter_class=Formatter,
         epilog=manual(
             examples=[
-                ("novacron dwcp", "is it version 3, encrypted, over RDMA? If not, why?"),
-                ("novacron dwcp --streams", "round trip, rate and losses of every connection"),
+                ("novacron dwcp", "show the protocol version, encryption and RDMA"),
+                ("novacron dwcp --streams", "show RTT, rate and retransmits per connection"),
             ]
         ),
     )
@@ -58,7 +55,7 @@ def show(args: argparse.Namespace) -> int:
     }
     if rest:
         print(pairs(rest))
-    print(table(("", "wanted", "got", "why"), rows, prose=True))
+    print(table(("", "configured", "actual", "reason"), rows, prose=True))
     links = items_of(answer, "links")
     if not links:
         print("\nno links to other nodes")
@@ -67,8 +64,8 @@ def show(args: argparse.Namespace) -> int:
         print(_headline(link, answer.get("rdma") or {}))
         if args.streams:
             streams = items_of(link, "streams")
-            columns = ("id", "state", "mover", "rtt", "rate", "sent", "received", "retransmits", "congestion")  # fmt: skip
-            least = ("congestion", "mover", "received", "state")
+            columns = ("id", "state", "transport", "rtt", "rate", "sent", "received", "retransmits", "congestion")  # fmt: skip
+            least = ("congestion", "transport", "received", "state")
             print(table(columns, [_stream(stream) for stream in streams], least=least))
     return 0
 
@@ -82,28 +79,28 @@ def _headline(link: Mapping[str, Any], node_rdma: Mapping[str, Any]) -> str:
         f"{cell(link.get('mover'))}, {crypt}, {len(streams)} {'stream' if len(streams) == 1 else 'streams'}",
         f"  sent {size(counters.get('sent_bytes', 0))}, "
         f"received {size(counters.get('received_bytes', 0))}, "
-        f"sent twice {size(counters.get('resent_bytes', 0))}",
+        f"resent {size(counters.get('resent_bytes', 0))}",
     ]
     if link.get("why"):
-        lines.append(f"  reduced: {cell(link['why'])}")
+        lines.append(f"  degraded: {cell(link['why'])}")
     rdma = link.get("rdma") or {}
-    # A node without RDMA said so above.
+    # A node-wide reason for no RDMA is already in the table.
     if rdma.get("why") and rdma["why"] != node_rdma.get("why"):
         lines.append(f"  no RDMA: {cell(rdma['why'])}")
     return "\n".join([*lines, *_path_lines(link)])
 
 
 def _path_lines(link: Mapping[str, Any]) -> list[str]:
-    """What kind of path it is, and how it is sent on."""
+    """Format a link's path type, congestion control and queue state."""
     lines = []
     path = link.get("path") or {}
     if path.get("name"):
         lines.append(f"  path: {cell(path['name'])} ({cell(path.get('why'))})")
     congestion = link.get("congestion") or {}
     if congestion.get("wanted") or congestion.get("got"):
-        line = f"  congestion control: wanted {cell(congestion.get('wanted'))}, got {cell(congestion.get('got'))}"
+        line = f"  congestion control: configured {cell(congestion.get('wanted'))}, actual {cell(congestion.get('got'))}"
         if congestion.get("other_end"):
-            line += f", the other end {cell(congestion['other_end'])}"
+            line += f", peer {cell(congestion['other_end'])}"
         lines.append(line + (f"; {cell(congestion['why'])}" if congestion.get("why") else ""))
     queue = link.get("queue") or {}
     if queue.get("state"):
@@ -113,7 +110,7 @@ def _path_lines(link: Mapping[str, Any]) -> list[str]:
         if queue.get("least_rtt_us"):
             line += (
                 f", round trip {queue.get('rtt_us', 0) / 1000:.1f} ms"
-                f" of at least {queue['least_rtt_us'] / 1000:.1f} ms"
+                f" (minimum {queue['least_rtt_us'] / 1000:.1f} ms)"
             )
         lines.append(line + (f" ({cell(queue['why'])})" if queue.get("why") else ""))
     return lines

@@ -1,4 +1,4 @@
-"""Parses the arguments of transfers: NODE:PATH, paths of this host, rates and codecs."""
+"""Parses transfer arguments: NODE:PATH, local paths, rates and codecs."""
 
 from __future__ import annotations
 
@@ -15,19 +15,19 @@ _MAX_RATE = 2**63 - 1
 
 
 class TransferArgumentError(ApiError, InvalidError):
-    """An argument that names no node, no path, or several nodes."""
+    """A node or path argument of a transfer is invalid."""
 
     code = "cli.argument"
 
 
 def split_target(text: str) -> tuple[str, str]:
-    """Node and path of ``NODE:PATH``.
+    """Split ``NODE:PATH`` into node and path.
 
-    The node ends at the first colon, or at the second where only digits, a port, stand between them.
-    An IPv6 address stands in brackets. An empty path is the first directory for transfers.
+    The node ends at the first colon, or at the second if a port number is between them. An IPv6
+    address is in brackets. An empty path means the first transfer directory.
 
     Raises:
-      TransferArgumentError: there is no node in it.
+      TransferArgumentError: *text* names no node.
     """
     if text.startswith("["):
         host, bracket, rest = text.partition("]")
@@ -37,9 +37,9 @@ def split_target(text: str) -> tuple[str, str]:
         node, colon, rest = text.partition(":")
     if colon != ":" or not node:
         raise TransferArgumentError(
-            f"cannot tell the node in {text!r}",
-            why="it is not NODE:PATH",
-            remedy="write it like node-2:/srv/images/ or 192.0.2.11:7401:in/; `novacron peers` "
+            f"no node given in {text!r}",
+            why="expected NODE:PATH",
+            remedy="use a form such as node-2:/srv/images/ or 192.0.2.11:7401:in/; `novacron peers` "
             "lists the nodes",
         )
     port, colon, path = rest.partition(":")
@@ -49,32 +49,32 @@ def split_target(text: str) -> tuple[str, str]:
 
 
 def split_sources(texts: list[str]) -> tuple[str, list[str]]:
-    """The one node of several ``NODE:PATH``, and the paths.
+    """Split several ``NODE:PATH`` arguments into their common node and the paths.
 
     Raises:
-      TransferArgumentError: one is malformed, or they name several nodes.
+      TransferArgumentError: An argument is malformed, or they name several nodes.
     """
     split = [split_target(text) for text in texts]
     nodes = {node for node, _ in split}
     if len(nodes) > 1:
         raise TransferArgumentError(
             "cannot receive from several nodes at once",
-            why=f"{' and '.join(sorted(nodes))} are named",
+            why=f"the sources are on {' and '.join(sorted(nodes))}",
             remedy="run one command for each node",
         )
     return nodes.pop(), [path for _, path in split]
 
 
 def local_path(text: str) -> str:
-    """*text* as this process would find it: absolute, for a node that stands elsewhere.
+    """Make the local path *text* absolute, since the node has another working directory.
 
-    The last part is left alone, so that the node sees whether it is a link, and a ``/`` at the end is
-    kept. What has no name of its own (``.``, ``..``, ``a/.``) ends in ``/.``: to a node that sends it,
-    what is in the directory; to one that receives, the directory to put things in.
+    The last component is not resolved, so that the node sees whether it is a symbolic link, and a
+    trailing ``/`` is kept. A path without a final name (``.``, ``..``, ``a/.``) ends in ``/.``,
+    which means the directory's contents to a sender and the target directory to a receiver.
     """
     if not text:
         raise TransferArgumentError(
-            "cannot use an empty path", why="it names nothing", remedy="write . for this directory"
+            "invalid path", why="the path is empty", remedy="use . for the current directory"
         )
     directory, name = os.path.split(text.rstrip("/") or "/")
     if name in ("", ".", ".."):
@@ -84,33 +84,33 @@ def local_path(text: str) -> str:
 
 
 def require_utf8(path: str, remedy: str) -> str:
-    """*path*, which goes to a node. Raises TransferArgumentError."""
+    """Return *path* if it is valid UTF-8; raise TransferArgumentError otherwise."""
     if not is_utf8(path):
         raise TransferArgumentError(
-            f"cannot name {path} to a node",
-            why="it is not UTF-8, as paths in the API and between nodes must be",
+            f"cannot pass the path {path} to a node",
+            why="the path is not valid UTF-8",
             remedy=remedy,
         )
     return path
 
 
 def rate(text: str) -> int:
-    """Bytes a second of ``10M``, ``1.5GiB/s``, ``800Mbit`` or ``none``; for argparse."""
+    """Parse ``10M``, ``1.5GiB/s``, ``800Mbit`` or ``none`` into bytes per second."""
     if text in ("none", "0"):
         return 0
     value = text_as_rate(text)
     if value is not None and 1 <= value <= _MAX_RATE:
         return value
     raise argparse.ArgumentTypeError(
-        "write 500k, 10M, 1.5G (bytes a second, thousands), 64MiB (of 1024), 800Mbit, or none"
+        "expected 500k, 10M, 1.5G (bytes per second, decimal), 64MiB (binary), 800Mbit, or none"
     )
 
 
 def codec(text: str) -> str:
-    """``auto``, ``off``, ``lz4``, ``zstd`` or ``zstd:LEVEL``; for argparse."""
+    """Validate a codec argument: ``auto``, ``off``, ``lz4``, ``zstd`` or ``zstd:LEVEL``."""
     match = _CODEC.fullmatch(text)
     if match is not None:
         name, level = match.groups()
         if level is None or (name == "zstd" and -7 <= int(level) <= 19):
             return text
-    raise argparse.ArgumentTypeError("write auto, off, lz4, zstd, or zstd:LEVEL from -7 to 19")
+    raise argparse.ArgumentTypeError("expected auto, off, lz4, zstd, or zstd:LEVEL from -7 to 19")

@@ -1,4 +1,4 @@
-"""``novacron transfers``: list, watch, pause, resume, cancel and limit them."""
+"""``novacron transfers``: list, watch, pause, resume, cancel and rate-limit transfers."""
 
 from __future__ import annotations
 
@@ -32,20 +32,18 @@ FAILED = 1
 
 
 def register(subparsers: Subparsers) -> None:
-    """Add ``transfers`` and its actions."""
     parser = subparsers.add_parser(
         "transfers",
-        help="list, watch and control transfers",
-        description="List, watch and control what the node of this host sends and receives.\n"
-        "Without an action it lists. An ID may be cut to its first four or more characters.",
+        help="List, watch and control file transfers",
+        description="List, watch and control the local node's incoming and outgoing transfers. The default action\nis `list`. An ID may be shortened to a prefix of at least four characters.",
         formatter_class=Formatter,
         epilog=manual(
             examples=[
-                ("novacron transfers", "those under way, and those that ended lately"),
-                ("novacron transfers watch", "how they go, until all have ended"),
-                ("novacron transfers limit 5f0c 50M", "leave something for others"),
+                ("novacron transfers", "list active and recent transfers"),
+                ("novacron transfers watch", "show progress until all have finished"),
+                ("novacron transfers limit 5f0c 50M", "limit a transfer to 50 MB/s"),
             ],
-            files={"DATA_DIR/dwcp/": "what the node knows about transfers that were interrupted"},
+            files={"DATA_DIR/dwcp/": "resume state of interrupted transfers"},
         ),
     )
     actions = parser.add_subparsers(dest="action", metavar="ACTION", required=True)
@@ -53,79 +51,71 @@ def register(subparsers: Subparsers) -> None:
     listing = _add(
         actions,
         "list",
-        "list the transfers",
-        "List transfers under way and those that ended lately, newest first. TIME is when one ended, or\n"
-        "began if it is under way.",
+        "List transfers",
+        "List active and recent transfers, newest first. TIME is when a transfer ended or, if it is\nstill active, when it started.",
         [("novacron transfers list --active --json", "for scripts")],
     )
-    listing.add_argument("--active", action="store_true", help="only those under way")
+    listing.add_argument("--active", action="store_true", help="only active transfers")
     listing.set_defaults(run=list_transfers)
 
     show = _add(
         actions,
         "show",
-        "show everything about a transfer",
-        "Show everything the node knows about one transfer: how far it is, how its content was\n"
-        "encoded and why, and what CPU that took.",
-        [("novacron transfers show 5f0c", "by the first characters of its id")],
+        "Show the details of a transfer",
+        "Show the details of a transfer: its progress, the encodings used and why, and their CPU time.",
+        [("novacron transfers show 5f0c", "by id prefix")],
     )
-    show.add_argument("id", metavar="ID", help="the transfer's id")
+    show.add_argument("id", metavar="ID", help="transfer id")
     show.set_defaults(run=show_transfer)
 
     watch = _add(
         actions,
         "watch",
-        "watch transfers until they end",
-        "Show transfers until they end: bars on a terminal, else a line now and then. Ctrl-C stops\n"
-        "the watching, not the transfers.",
+        "Watch transfers until they finish",
+        "Show progress until the transfers finish: bars on a terminal, periodic lines otherwise. Ctrl-C\nstops watching; the transfers continue.",
         [
-            ("novacron transfers watch", "all that are under way"),
-            ("novacron transfers watch 5f0c --json", "each change of one, an object a line"),
+            ("novacron transfers watch", "all active transfers"),
+            ("novacron transfers watch 5f0c --json", "one JSON object per update"),
         ],
         {
-            "0": "all of them are done",
-            "1": "one failed, was cancelled, or left something out",
-            "130": "interrupted; the transfers go on",
+            "0": "all transfers completed",
+            "1": "a transfer failed, was cancelled or skipped files",
+            "130": "interrupted; the transfers continue",
         },
     )
-    watch.add_argument("ids", nargs="*", metavar="ID", help="which (default: all under way)")
+    watch.add_argument("ids", nargs="*", metavar="ID", help="transfer ids (default: all active)")
     watch.set_defaults(run=watch_transfers)
 
-    for name, doing, description in (
-        (
-            "pause",
-            "stop moving data",
-            "Stop moving data, and keep what is there. `resume` goes on.",
-        ),
-        ("resume", "go on with paused transfers", "Go on with paused transfers."),
+    for name, summary, description in (
+        ("pause", "Pause transfers", "Pause transfers and keep their partial data for `resume`."),
+        ("resume", "Resume paused transfers", "Resume paused transfers."),
         (
             "cancel",
-            "end transfers for good",
-            "End transfers for good. Partial files are removed, complete ones stay.",
+            "Cancel transfers",
+            "Cancel transfers. Partial files are removed; complete files are kept.",
         ),
     ):
-        action = _add(
-            actions, name, doing, description, [(f"novacron transfers {name} 5f0c", doing)]
-        )
-        action.add_argument("ids", nargs="+", metavar="ID", help="the transfers' ids")
+        examples = [(f"novacron transfers {name} 5f0c", "by id prefix")]
+        action = _add(actions, name, summary, description, examples)
+        action.add_argument("ids", nargs="+", metavar="ID", help="transfer ids")
         action.set_defaults(run=change_transfers)
 
     limit = _add(
         actions,
         "limit",
-        "set how fast a transfer may be",
-        "Set how fast a transfer may be, from now on. dwcp.amst.limit_bps limits all together.",
+        "Set the rate limit of a transfer",
+        "Change the rate limit of a transfer. dwcp.amst.limit_bps limits the total of all transfers.",
         [
-            ("novacron transfers limit 5f0c 800Mbit", "100 million bytes a second"),
-            ("novacron transfers limit 5f0c none", "as fast as it goes"),
+            ("novacron transfers limit 5f0c 800Mbit", "100 MB/s"),
+            ("novacron transfers limit 5f0c none", "remove the limit"),
         ],
     )
-    limit.add_argument("id", metavar="ID", help="the transfer's id")
+    limit.add_argument("id", metavar="ID", help="transfer id")
     limit.add_argument(
         "rate",
         type=rate,
         metavar="RATE",
-        help="bytes a second: 500k, 10M, 1.5G (thousands), 64MiB (of 1024), bits: 800Mbit; or none",
+        help="bytes per second: 500k, 10M, 1.5G (decimal), 64MiB (binary); bits: 800Mbit; or none",
     )
     limit.set_defaults(run=limit_transfer)
 
@@ -167,7 +157,7 @@ _COLUMNS = (
 
 
 def _row(view: View) -> list[Any]:
-    paths = view["paths"] or [None]  # the receiver of what others send knows none
+    paths = view["paths"] or [None]  # unknown on the receiving side
     more = len(paths) - 1
     moving = view["state"] in ("moving", "finishing")
     eta = view["eta_seconds"]
@@ -254,13 +244,13 @@ def watch_transfers(args: argparse.Namespace) -> int:
         screen.close()
     if not args.json:
         for view in views:
-            # A bar is gone now, and a line was printed when the state changed: one word is enough.
+            # The bar is gone and state changes were already printed, so be brief.
             why = f": {cell(view['why'])}" if view["why"] else ""
             if view["files_skipped"]:
-                why += f", {view['files_skipped']} left out"
+                why += f", {view['files_skipped']} skipped"
             print(f"{view['id'][:SHORT_ID]} {view['state']}{why}")
         if not views:
-            print("no transfers under way")
+            print("no active transfers")
     return 0 if all(map(is_complete, views)) else FAILED
 
 
@@ -286,12 +276,12 @@ def _print_changed(args: argparse.Namespace, views: Sequence[View]) -> None:
         print(as_json({"transfers": views}))
         return
     for view in views:
-        limit = f", at most {size(view['limit_bps'])}/s" if view["limit_bps"] else ""
+        limit = f", limited to {size(view['limit_bps'])}/s" if view["limit_bps"] else ""
         print(f"{view['id']} {view['state']}{limit}")
 
 
 def _id(text: str) -> str:
-    """*text* as a part of a path, whatever was typed: the node judges it."""
+    """Percent-encode a transfer id as one URL path segment; the node validates it."""
     from urllib.parse import quote
 
     return quote(text.lower(), safe="") or "-"
