@@ -1,8 +1,8 @@
-"""The rules for tokens, wherever they are stored: how one is made, verified and rotated.
+"""Token creation, verification and rotation, independent of the token store.
 
-A token is ``<prefix>_<id>_<secret>`` with 256 random bits, and only its SHA-256 hash is stored. A
-plain hash is enough: stretching is for secrets that people choose. The prefix lets secret scanners
-find a token that leaked, and names the store:
+A token is ``<prefix>_<id>_<secret>`` with 256 random bits, and only its SHA-256 hash is stored. Key
+stretching is unnecessary for random secrets. The prefix lets secret scanners detect leaked tokens,
+and identifies the store:
 
 ``nct``  node tokens, in a file (:mod:`novacron.security.access.tokens`)
 ``ncc``  cluster tokens, in the shared database (:mod:`novacron.cluster.tokens`)
