@@ -1,14 +1,13 @@
-"""Data keys under a ring key: AES-256-GCM, rotated, with old keys still opening old data.
+"""Envelope encryption with rotating AES-256-GCM data keys; old keys still decrypt old data.
 
-A ciphertext is ``version (1) | key id (8) | nonce (12) | ciphertext and tag``; everything before
-the nonce, and the caller's context, are authenticated with it. Nonces are random, so one key may
-seal at most 2**32 messages (NIST SP 800-38D, section 8.3): the count is kept in the file, reserved
-in blocks, and a key that has reached it is replaced by itself.
+A ciphertext is ``version (1) | key id (8) | nonce (12) | ciphertext and tag``; the header and the
+caller's context are authenticated. Nonces are random, so a key may encrypt at most 2**32 messages
+(NIST SP 800-38D, section 8.3). The count is reserved in blocks in the file, and an exhausted key is
+rotated automatically.
 
-The data keys are wrapped by a ring key, and that is sealed by the master key, or by two of them while
-one replaces the other: the running node works with the ring key it has and asks no master key for
-anything. The file carries a MAC under the ring key. A boot checks that MAC and unwraps no
-data key: the AEAD is imported by the first caller that seals or opens something.
+A ring key wraps the data keys, and the master key (two during a rotation) seals the ring key. A
+running node holds the ring key and never needs the master key. The file carries a MAC under the
+ring key. A boot checks that MAC but unwraps no data key: the AEAD is imported on first use.
 """
 
 from __future__ import annotations
@@ -40,14 +39,13 @@ _DAY = 86400.0
 
 MESSAGE_LIMIT = 2**32
 MESSAGE_BLOCK = 2**20
-"""Messages reserved at a time: a process writes the file once in a million messages, and a
-restart wastes at most one block of the 4096 a key has."""
+"""One file write per million messages; a restart wastes at most one of a key's 4096 blocks."""
 LARGEST_PLAINTEXT = 2**30
-"""Bytes. Well below the 2**36 - 32 of GCM and the 2**31 - 1 the library takes at once."""
+"""Well below GCM's limit of 2**36 - 32 and the library's limit of 2**31 - 1."""
 
 
 class Keyring(StoredKeyring):
-    """The node's data keys. Safe to use from several threads.
+    """The node's data encryption keys. Thread-safe.
 
     :meth:`encrypt` and :meth:`decrypt` cost microseconds, except that the first call of a process
     imports the AEAD (about 10 ms) and writes the file: make that one in a worker thread.
@@ -76,23 +74,22 @@ class Keyring(StoredKeyring):
         insist: bool = False,
         now: Callable[[], float] = time.time,
     ) -> Keyring:
-        """The keyring as configured, not open yet. *insist*: see :class:`ModuleOptions`."""
+        """Create an unopened keyring from the settings; for *retry_pin* see :class:`ModuleOptions`."""
         options = ModuleOptions.of(settings, directory, insist)
         return cls(
             directory, settings.master_key, settings.key_rotation_days, options=options, now=now
         )
 
     def open(self, *, create: bool = True) -> bool:
-        """Read the keyring; with *create*, make what the first boot has to make. Blocks.
+        """Unseal the keyring, creating it on first boot if *create*; return whether it was created.
 
-        Returns whether it was made. A crash between the master key and the keyring leaves a state
-        from which this goes on, and so does a rotation of the master key that was cut short.
+        Blocks. Resumes an interrupted first boot or master key rotation.
 
         Raises:
-          SecretReferenceError, KeyModuleError: the master key cannot be used.
-          KeyModuleAwayError: it is in a module that does not answer.
-          KeyringError: the master key is lost or is another one, or the file is damaged. Nothing
-            was written.
+          SecretReferenceError, KeyModuleError: The master key is unusable.
+          KeyModuleUnavailableError: The HSM does not respond.
+          KeyringError: The master key is lost or wrong, or the file is corrupt. Nothing was
+            written.
         """
         with self._mutex:
             if documents.stamp(self.path) is not None:
@@ -103,7 +100,7 @@ class Keyring(StoredKeyring):
             if self._first_boot_done():
                 raise KeyringError(
                     f"cannot find the keyring {self.path}",
-                    why="this node has encrypted data, and the keys to it are gone",
+                    why="this node has encrypted data, but its keys are missing",
                     remedy="restore the file from a backup; see the runbook lost-master-key",
                     key="security.master_key",
                 )
@@ -111,7 +108,7 @@ class Keyring(StoredKeyring):
                 raise KeyringError(
                     f"cannot find the keyring {self.path}",
                     why="no node has booted on this data directory",
-                    remedy="name the data directory of a node with --data-dir",
+                    remedy="pass a node's data directory with --data-dir",
                 )
             with self._exclusive():
                 source = self._source
@@ -119,17 +116,14 @@ class Keyring(StoredKeyring):
                 self._ring = RingKey.new()
                 self._slots = [master.seal(self._ring)]
                 self._keys = {}
-                # The first boot seals at once: reserved with the key, it is one write less.
+                # The first boot encrypts immediately, so reserving now saves a write.
                 self._keys[self._add_key()].reserved = MESSAGE_BLOCK
                 self._write()
                 self._budget = MESSAGE_BLOCK
             return True
 
     def check(self) -> None:
-        """Whether :meth:`open` would find the keys it needs. Blocks, and changes nothing.
-
-        Raises as :meth:`open`.
-        """
+        """Check that :meth:`open` would find its keys, and raise as it would. Blocks; read-only."""
         if documents.stamp(self.path) is not None or self._first_boot_done():
             self.open(create=False)
         elif not self._source.missing():
@@ -145,17 +139,17 @@ class Keyring(StoredKeyring):
     # --- Use ------------------------------------------------------------------------------------
 
     def encrypt(self, plaintext: bytes, context: bytes) -> bytes:
-        """Seal *plaintext*; only :meth:`decrypt` with the same *context* opens it.
+        """Encrypt *plaintext*, bound to *context*, with the active data key.
 
         Raises:
-          KeyringError: the plaintext is too large, or the keyring is not open.
-          StorageFailedError: a new block of messages could not be reserved.
+          KeyringError: The plaintext is too large, or the keyring is not open.
+          StorageFailedError: A new block of messages could not be reserved.
         """
         if len(plaintext) > LARGEST_PLAINTEXT:
             raise KeyringError(
                 "cannot encrypt the value",
-                why=f"it is larger than {LARGEST_PLAINTEXT} bytes",
-                remedy="encrypt it in parts",
+                why=f"the value is larger than {LARGEST_PLAINTEXT} bytes",
+                remedy="encrypt the value in chunks",
             )
         with self._mutex:
             self._look()
@@ -169,18 +163,17 @@ class Keyring(StoredKeyring):
         return header + nonce + cipher.encrypt(nonce, plaintext, header + context)
 
     def decrypt(self, ciphertext: bytes, context: bytes) -> bytes:
-        """Open what :meth:`encrypt` sealed.
+        """Decrypt a ciphertext from :meth:`encrypt` with the same *context*.
 
         Raises:
-          KeyringError: it was changed, was sealed for another context, by another keyring, or is
-            no ciphertext of ours.
+          KeyringError: The ciphertext is malformed, modified, or from another context or keyring.
         """
         from cryptography.exceptions import InvalidTag
 
         if len(ciphertext) < _HEADER + _NONCE + _TAG or ciphertext[0] != _CIPHERTEXT:
             raise KeyringError(
                 "cannot decrypt a value",
-                why="it is no ciphertext of this version",
+                why="the ciphertext is truncated or has an unsupported version",
                 remedy="restore the value, or run the version that wrote it",
             )
         header, nonce = ciphertext[:_HEADER], ciphertext[_HEADER : _HEADER + _NONCE]
@@ -193,7 +186,7 @@ class Keyring(StoredKeyring):
                 raise KeyringError(
                     "cannot decrypt a value",
                     why=f"the keyring has no key {id}",
-                    remedy="restore the keyring that was in use when it was written",
+                    remedy="restore the keyring that encrypted the value",
                 )
             cipher = self._cipher(key)
         try:
@@ -201,8 +194,8 @@ class Keyring(StoredKeyring):
         except InvalidTag:
             raise KeyringError(
                 "cannot decrypt a value",
-                why="it was changed, or was encrypted for another purpose",
-                remedy="restore it from a backup",
+                why="the ciphertext was modified, or was encrypted for a different context",
+                remedy="restore the value from a backup",
             ) from None
 
     def _cipher(self, key: DataKey) -> AESGCM:
@@ -214,7 +207,7 @@ class Keyring(StoredKeyring):
             except ValueError:
                 raise KeyringError(
                     f"cannot use the data key {key.id}",
-                    why="its wrapping is damaged",
+                    why="the wrapped key is corrupt",
                     remedy=f"restore {self.path} from a backup",
                 ) from None
         return key.cipher
@@ -222,7 +215,7 @@ class Keyring(StoredKeyring):
     # --- Rotation -------------------------------------------------------------------------------
 
     def due(self) -> bool:
-        """Whether the active key is older than it may be, or has sealed all it may."""
+        """Return whether the active data key has reached its age or message limit."""
         key = self._view.active
         if key is None:
             return False
@@ -230,7 +223,7 @@ class Keyring(StoredKeyring):
         return old or key.reserved + MESSAGE_BLOCK > MESSAGE_LIMIT
 
     def rotate(self) -> str:
-        """Make a new data key and seal with it from now on; returns its id. Blocks."""
+        """Create and activate a new data key, and return its id. Blocks."""
         with self._exclusive():
             self._begin()
             id = self._add_key()
@@ -243,8 +236,10 @@ class Keyring(StoredKeyring):
             return self.rotate() if self.due() else None
 
     def status(self) -> dict[str, Any]:
-        """The keys' ids and ages, without key material. Waits for nobody, so the event loop may ask
-        while a thread waits for a module."""
+        """Return the key ids and creation times, without key material.
+
+        Takes no lock, so the event loop can call it while a thread waits for the HSM.
+        """
         view = self._view
         return {
             "path": str(self.path),
@@ -263,7 +258,7 @@ class Keyring(StoredKeyring):
             ],
         }
 
-    # --- The keys themselves -----------------------------------------------------------------------
+    # --- Data keys -------------------------------------------------------------------------------
 
     def _add_key(self) -> str:
         id = secrets.token_hex(8)

@@ -1,7 +1,7 @@
-"""The keyring's file: what is in it, and how it is read and written.
+"""The keyring file format.
 
-Version 2 has the data keys wrapped by a ring key, and slots that hold the ring key sealed by master
-keys. In version 1 the only local master key there was took the place of the ring key.
+In version 2, a ring key wraps the data keys, and key slots hold the ring key sealed by master keys.
+In version 1, the local master key served as the ring key.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _MOST_SLOTS = 2
 
 
 class DataKey:
-    """One wrapped key, and its cipher once somebody needed it."""
+    """A wrapped data key and its lazily created cipher."""
 
     __slots__ = ("cipher", "created", "id", "reserved", "wrapped")
 
@@ -42,7 +42,7 @@ class DataKey:
         return b"novacron data key " + self.id.encode()
 
     def rewrapped(self, old: RingKey, new: RingKey) -> DataKey:
-        """The same key under *new*. Raises ``ValueError`` when *old* does not open it."""
+        """Return this data key wrapped by *new*. Raises ValueError if *old* cannot unwrap it."""
         context = self.context()
         wrapped = new.wrap(old.unwrap(self.wrapped, context), context)
         key = DataKey(self.id, self.created, wrapped, self.reserved)
@@ -59,14 +59,14 @@ class DataKey:
 
 
 class KeyringContent:
-    """The parsed file. None of it may be trusted before :meth:`authentic`."""
+    """The parsed keyring file, untrusted until :meth:`is_authentic` succeeds."""
 
     __slots__ = ("active", "check", "keys", "mac", "signed", "slots")
 
     def __init__(self, body: dict[str, Any]) -> None:
         version = body.get("version")
         if version not in (1, FORMAT):
-            raise ValueError(f"its version is not {FORMAT}")
+            raise ValueError(f"unsupported format version, expected {FORMAT}")
         self.mac = str(body.pop("mac", ""))
         self.signed = documents.canonical(body)
         self.active = str(body["active"])
@@ -74,7 +74,7 @@ class KeyringContent:
         """Version 1 only: identifies the master key."""
         self.slots: list[Slot] = [dict(slot) for slot in body["slots"]] if version != 1 else []
         if version != 1 and not 1 <= len(self.slots) <= _MOST_SLOTS:
-            raise ValueError("it has no slot of a master key, or too many")
+            raise ValueError("invalid number of master key slots")
         self.keys: dict[str, DataKey] = {}
         for entry in body["keys"]:
             key = DataKey(
@@ -94,28 +94,28 @@ class KeyringContent:
 
 
 def read(path: Path) -> KeyringContent:
-    """The content of the file *path*.
+    """Read and parse the keyring file.
 
     Raises:
-      KeyringError: it is damaged; it was left as it is.
-      StorageFailedError: the disk refuses.
+      KeyringError: The file is corrupt; it is left unchanged.
+      StorageFailedError: The file cannot be read.
     """
     with disk_errors("read", path):
         data = path.read_bytes()
     try:
         return KeyringContent(documents.decode(data))
     except (ValueError, TypeError, KeyError) as exc:
-        why = str(exc) if isinstance(exc, ValueError) else "a field is missing or wrong"
+        why = str(exc) if isinstance(exc, ValueError) else "a field is missing or invalid"
         raise KeyringError(
             f"cannot read the keyring {path}",
             why=why,
-            remedy="restore it from a backup; it was left as it is",
+            remedy="restore the keyring from a backup; the file was not modified",
             key="security.master_key",
         ) from exc
 
 
 def encoded(ring: RingKey, slots: list[Slot], active: str, keys: dict[str, DataKey]) -> bytes:
-    """The bytes of a file with that content."""
+    """Serialize the keyring, with its MAC, for writing to disk."""
     body: dict[str, Any] = {
         "version": FORMAT,
         "active": active,

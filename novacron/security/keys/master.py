@@ -1,8 +1,7 @@
-"""Master keys, held in memory or inside a hardware module. A master key seals the ring key.
+"""Master keys, held in memory or in an HSM. A master key seals the ring key.
 
-The result is a *slot*: a JSON object that only this key gets the ring key out of. A
-keyring has a slot for each master key that opens it; usually one, and two while the master key is
-being replaced.
+The result is a key *slot*: a JSON object that only that master key can unseal. A keyring normally
+has one slot, and two during a master key rotation.
 """
 
 from __future__ import annotations
@@ -30,16 +29,16 @@ _NONCE = 16
 
 
 class ModuleOptions(Record):
-    """How to reach hardware modules: the settings ``security.pkcs11_*``."""
+    """PKCS#11 module options, from the ``security.pkcs11_*`` settings."""
 
     module: str | None = None
     pin: str | None = None
-    """A reference to the PIN, not the PIN."""
+    """A secret reference to the PIN."""
     timeout: float = 10.0
     refusals: Path | None = None
-    """The file that remembers which token has refused the PIN."""
+    """The file that records which tokens rejected which PIN."""
     insist: bool = False
-    """Try a PIN that was refused before: a person is asking."""
+    """Whether to try a previously rejected PIN, for interactive commands."""
 
     @classmethod
     def of(cls, settings: SecuritySettings, directory: DataDirectory, insist: bool = False) -> Self:
@@ -48,7 +47,7 @@ class ModuleOptions(Record):
 
 
 class MasterKey(ABC):
-    """One master key. Methods may block: call them in a worker thread."""
+    """A master key that seals and unseals the ring key. Methods may block; use a worker thread."""
 
     kind: ClassVar[str]
 
@@ -60,29 +59,30 @@ class MasterKey(ABC):
 
     @abstractmethod
     def seal(self, ring: RingKey) -> Slot:
-        """A slot that holds *ring*.
+        """Seal the ring key into a new key slot.
 
         Raises:
-          KeyModuleError, KeyModuleAwayError: it is in a module, which cannot be used.
+          KeyModuleError, KeyModuleUnavailableError: The HSM cannot be used.
         """
 
     @abstractmethod
     def unseal(self, slots: Sequence[Slot]) -> tuple[int, RingKey] | None:
-        """The ring key, and in which of *slots* it was; None when none is this key's, or was
-        changed since. Raises like :meth:`seal`."""
+        """Return the index of this key's slot and the unsealed ring key, or None if none matches.
+
+        A modified slot does not match. Raises like :meth:`seal`.
+        """
 
     def legacy(self) -> RingKey | None:
-        """The ring key of a keyring of version 1, which only local keys can have."""
+        """Return the ring key for a version 1 keyring; only local master keys have one."""
         return None
 
 
 class LocalMasterKey(MasterKey):
-    """A master key that was read into this process; the key itself is not kept.
+    """A master key loaded into this process's memory.
 
-    The ring key is as long as one block of HMAC-SHA-256, so it is sealed with that alone: masked by
-    the HMAC of a random nonce, and authenticated by another over nonce and result (a stream cipher
-    in counter mode with one block, encrypt-then-MAC). The AEAD would do the same and cost every
-    boot its import.
+    The ring key is the size of one HMAC-SHA-256 output, so HMAC alone seals it: it is XORed with
+    the HMAC of a random nonce and authenticated by a second HMAC (one-block counter mode,
+    encrypt-then-MAC). An AEAD would be equivalent, but every boot would pay for its import.
     """
 
     kind = "local"
@@ -128,7 +128,7 @@ class LocalMasterKey(MasterKey):
 
 
 class ModuleMasterKey(MasterKey):
-    """A master key that is in a hardware module and stays there; see the key module for how."""
+    """A master key that never leaves its HSM, accessed through PKCS#11."""
 
     kind = "pkcs11"
     mechanism = "CKM_AES_GCM"

@@ -1,6 +1,7 @@
-"""Opening and making the master key that a reference names.
+"""Loading and creating the master key named by a reference.
 
-``file:``, ``env:`` and ``credential:`` hand the key out; with ``pkcs11:`` it stays in its module.
+``file:``, ``env:`` and ``credential:`` keys are read into memory; a ``pkcs11:`` key stays in the
+HSM.
 """
 
 from __future__ import annotations
@@ -31,11 +32,11 @@ if TYPE_CHECKING:
 _KEY = "security.master_key"
 _MADE_BY_HAND = {
     "env": (
-        "a process cannot write to the environment of others",
-        "put what `head -c 32 /dev/urandom | base64` prints into the node's environment",
+        "cannot set an environment variable for another process",
+        "set the variable in the node's environment to the output of `head -c 32 /dev/urandom | base64`",
     ),
     "credential": (
-        "credentials are systemd's to keep",
+        "credentials are managed by systemd",
         "run `head -c 32 /dev/urandom | base64 | systemd-creds encrypt --name={name} - "
         "/etc/novacron/{name}.cred` as root and add "
         "LoadCredentialEncrypted={name}:/etc/novacron/{name}.cred to the unit",
@@ -44,9 +45,9 @@ _MADE_BY_HAND = {
 
 
 class KeyReference:
-    """A well-formed reference to a master key: it holds no secret, and may be put on record.
+    """A validated master key reference, which contains no secret and is safe to log.
 
-    Raises SecretReferenceError, without repeating the text, for anything else. Methods block.
+    Invalid text raises SecretReferenceError without being echoed. Methods block.
     """
 
     def __init__(
@@ -67,8 +68,8 @@ class KeyReference:
         elif self._scheme not in ("file", "env", "credential"):
             raise SecretReferenceError(
                 "cannot read a secret",
-                why="its reference starts with none of file:, env:, credential:, pkcs11:",
-                remedy="write file:PATH, env:NAME, credential:NAME or pkcs11:token=…;object=…",
+                why="the reference must start with file:, env:, credential: or pkcs11:",
+                remedy="use file:PATH, env:NAME, credential:NAME or pkcs11:token=…;object=…",
                 key=_KEY,
             )
 
@@ -79,22 +80,22 @@ class KeyReference:
         return LocalMasterKey(decode_master_key(data, self.text), self.text)
 
     def make(self) -> dict[str, Any]:
-        """Make a master key there, and describe it. A key that exists is never replaced."""
+        """Create the referenced master key and describe it. Never overwrites an existing key."""
         if self._scheme == "file":
             _create_key_file(Path(self._name).expanduser())
             return {"reference": self.text}
         if self.module is None:
             why, remedy = _MADE_BY_HAND[self._scheme]
         elif self.module.uri.object is None:
-            why, remedy = "the reference gives it no label", "add object=LABEL"
+            why, remedy = "the reference has no key label", "add object=LABEL"
         else:
             return {"reference": self.text, **self.module.generate()}
-        what = f"cannot make the master key {self.text}"
+        what = f"cannot create the master key {self.text}"
         raise SecretReferenceError(what, why=why, remedy=remedy.format(name=self._name), key=_KEY)
 
 
 def _new_key() -> bytes:
-    """The content of a new key file, which the log masks."""
+    """Generate the content of a new master key file, and redact it from logs."""
     text = base64.b64encode(secrets.token_bytes(MASTER_KEY_BYTES))
     register(text)
     return text + b"\n"
@@ -106,9 +107,9 @@ def _create_key_file(path: Path) -> None:
             descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
         except FileExistsError:
             raise SecretReferenceError(
-                f"refusing to make the master key {path}",
-                why="there is such a file, and what it has sealed would be lost with it",
-                remedy="use it as it is, or choose another path",
+                f"refusing to create the master key {path}",
+                why="the file already exists, and overwriting it would lose the data it protects",
+                remedy="use the existing key, or choose another path",
                 key=_KEY,
             ) from None
         try:
@@ -122,7 +123,7 @@ def _create_key_file(path: Path) -> None:
 
 
 class MasterKeySource:
-    """The master key of ``security.master_key``. All methods block."""
+    """The source of the master key configured in ``security.master_key``. All methods block."""
 
     def __init__(
         self,
@@ -134,35 +135,35 @@ class MasterKeySource:
         self._environ = environ
         self._options = options
         self.owned = reference == "file:"
-        """Whether the key is this node's to make and to replace."""
+        """Whether the node creates and rotates the key itself."""
         self.path: Path = directory.secrets / "master.key"
         self.next_path = directory.secrets / "master.key.next"
-        """The key that a rotation is about to put in place."""
+        """The pending key of a rotation."""
         self.reference = f"file:{self.path}" if self.owned else reference
 
     def read(self) -> MasterKey:
-        """Raises ``SecretReferenceError``: missing, readable by others, no 32 bytes of base64."""
+        """Load the master key. Raises SecretReferenceError if it is missing, exposed or invalid."""
         return KeyReference(self.reference, self._options, self._environ).open()
 
     def read_next(self) -> MasterKey | None:
-        """The key a rotation that is under way, or was cut short, has left."""
+        """Load the pending master key of a running or interrupted rotation, if any."""
         if not self.owned or not self.next_path.exists():
             return None
         return KeyReference(f"file:{self.next_path}").open()
 
     def missing(self) -> bool:
-        """Whether the key is this node's to make, and was not made yet or is lost."""
+        """Return whether the node manages the master key file and that file does not exist."""
         return self.owned and not self.path.exists()
 
     def create(self, *, next: bool = False) -> MasterKey:
-        """Make the key file of the first boot, or the *next* one for a rotation."""
+        """Create the master key file, or with *next* the pending key file for a rotation."""
         text = _new_key()
         write_file(self.next_path if next else self.path, text)
-        # By the name it will have: that of the next key is gone when it is looked for.
+        # Use the final path: the pending file is renamed when the rotation completes.
         return LocalMasterKey(base64.b64decode(text), f"file:{self.path}")
 
     def adopt_next(self) -> None:
-        """Put the next key in the place of this one; harmless when it is there already."""
+        """Replace the master key file with the pending key (idempotent)."""
         with disk_errors("replace", self.path), contextlib.suppress(FileNotFoundError):
             os.rename(self.next_path, self.path)
             fsync_directory(self.path.parent)

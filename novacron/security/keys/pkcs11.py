@@ -1,12 +1,11 @@
-"""PKCS#11 modules, each request in a process of its own.
+"""The PKCS#11 client, which runs each request in a separate process.
 
-A vendor's shared library inside the node could hang a thread that nothing can end, crash the node,
-or start threads and handlers of its own; the binding holds the interpreter's lock while it loads and
-ends a library. A process is ended after its deadline, and a new one is a new session: hardware that
-was restarted is no case of its own. It costs some 75 ms, at a boot and at a rotation and never
-between.
+In-process, a vendor library could hang a thread, crash the node or install its own threads and
+handlers, and the binding holds the GIL while loading and finalizing it. A process can be killed at
+its deadline, and each one opens a new session, so an HSM restart needs no special handling. It
+costs about 75 ms, only at boot and on rotation.
 
-Everything here blocks, for no longer than twice the deadline: call it in a worker thread.
+All calls block for at most twice the timeout; use a worker thread.
 """
 
 from __future__ import annotations
@@ -36,27 +35,24 @@ from novacron.security.storage import disk_errors, write_document
 
 _PROGRAM = Path(__file__).with_name("pkcs11_process.py")
 _GRACE = 1.0
-"""Seconds after which a process that was killed is no longer waited for: its driver hangs in the
-kernel, and it goes when that lets go of it."""
+"""How long to wait for a killed process, whose driver may be stuck in the kernel."""
 _PAUSES = (0.05, 0.2)
-"""Seconds before a request is repeated. Hardware that was restarted needs a new session and no time;
-SoftHSM shows no token for a moment while another process logs in to it."""
+"""Short, because a restarted HSM only needs a new session, and SoftHSM hides a token only briefly
+while another process logs in."""
 _SCRYPT = {"n": 2**14, "r": 8, "p": 1}
-"""50 ms and 16 MiB, the parameters of RFC 7914's third test vector: paid only where a PIN was
-refused."""
+"""RFC 7914's third test vector: 50 ms and 16 MiB, paid only after a PIN was rejected."""
 
 _MOST_NOTED = 4
-"""Tokens whose refusal is remembered: each costs a boot the digest above, and a node has one token, or
-two while the master key is replaced."""
+"""Each entry costs one scrypt per boot; a node has one token, or two during a rotation."""
 
 _abandoned: list[subprocess.Popen[bytes]] = []
-"""Processes that could not be ended. Kept, since dropping one that runs is a warning."""
+"""Processes that survived SIGKILL. Dropping a running Popen would emit a ResourceWarning."""
 
 Operation = Mapping[str, Any]
 
 
 class KeyModule:
-    """One key in one module."""
+    """A client for one secret key in a PKCS#11 module."""
 
     def __init__(
         self, uri: KeyUri, options: ModuleOptions, environ: Mapping[str, str] | None = None
@@ -69,20 +65,22 @@ class KeyModule:
         return f"KeyModule({self.uri})"
 
     def encrypt(self, data: bytes, context: str) -> bytes:
-        """*data* sealed with AES-256-GCM inside the module: nonce (12), ciphertext and tag (16).
+        """Encrypt *data* with AES-256-GCM in the HSM; return nonce (12), ciphertext and tag (16).
 
         Raises:
-          KeyModuleError: module, token, PIN or key cannot be used as configured.
-          KeyModuleAwayError: the module does not answer.
-          SecretReferenceError: the PIN cannot be read.
+          KeyModuleError: The module, token, PIN or key is misconfigured.
+          KeyModuleUnavailableError: The module does not respond.
+          SecretReferenceError: The PIN cannot be read.
         """
         encoded = base64.b64encode(data).decode()
         (sealed,) = self._ask([{"do": "encrypt", "data": encoded, "context": context}])
         return base64.b64decode(sealed)
 
     def decrypt(self, sealed: Sequence[bytes], context: str) -> list[bytes | None]:
-        """The plaintext of each of *sealed*, or None if this key has not sealed it. Raises like
-        :meth:`encrypt`."""
+        """Decrypt each ciphertext in the HSM, giving None for those not encrypted by this key.
+
+        Raises like :meth:`encrypt`.
+        """
         wanted = [
             {"do": "decrypt", "data": base64.b64encode(one).decode(), "context": context}
             for one in sealed
@@ -90,12 +88,12 @@ class KeyModule:
         return [None if one is None else base64.b64decode(one) for one in self._ask(wanted)]
 
     def describe(self) -> dict[str, Any]:
-        """Token and key as the module shows them; nothing secret. Raises like :meth:`encrypt`."""
+        """Return the public attributes of the token and key. Raises like :meth:`encrypt`."""
         (found,) = self._ask([{"do": "describe"}])
         return dict(found)
 
     def generate(self) -> dict[str, Any]:
-        """Make the key inside the module, never to leave it. Raises like :meth:`encrypt`."""
+        """Generate a non-extractable key in the HSM. Raises like :meth:`encrypt`."""
         (made,) = self._ask([{"do": "generate"}], write=True)
         return dict(made)
 
@@ -128,7 +126,7 @@ class KeyModule:
         deadline = time.monotonic() + options.timeout
         answer = self._run(request)
         for pause in _PAUSES:
-            # Making a key is not repeated: the first attempt may have made it.
+            # Never retry key generation: the first attempt may have succeeded.
             if write or not worth_repeating(answer) or time.monotonic() >= deadline:
                 break
             time.sleep(pause)
@@ -143,7 +141,7 @@ class KeyModule:
 
     def _run(self, request: Mapping[str, Any]) -> dict[str, Any]:
         try:
-            # In a session of its own: an interrupt of the terminal is the node's to handle.
+            # A new session keeps terminal interrupts from reaching the child.
             process = subprocess.Popen(
                 [sys.executable, "-I", "-S", str(_PROGRAM)],
                 stdin=subprocess.PIPE,
@@ -183,13 +181,13 @@ class KeyModule:
         except UnicodeDecodeError:
             raise SecretReferenceError(
                 f"cannot use the PIN from {reference}",
-                why="it is not text",
-                remedy="put the PIN there, and nothing else",
+                why="the PIN is not valid UTF-8",
+                remedy="store only the PIN in that secret",
                 key=key,
             ) from None
 
     def _refused(self, pin: str | None) -> list[str]:
-        """Serial numbers of tokens that are known to refuse *pin*."""
+        """Return the serial numbers of the tokens known to reject *pin*."""
         if pin is None or self._options.insist:
             return []
         return [
@@ -199,9 +197,10 @@ class KeyModule:
         ]
 
     def _noted(self) -> dict[str, tuple[bytes, bytes]]:
-        """Salt and digest of the PIN that each token has refused, by its serial number. A token has
-        its own: while the master key goes from one to another, both are asked, and what one takes
-        says nothing of what the other counts."""
+        """Return the salt and digest of the PIN that each token rejected, by serial number.
+
+        Tracked per token: a rotation may use two tokens, each with its own PIN and retry counter.
+        """
         path = self._options.refusals
         try:
             refused = documents.decode(path.read_bytes())["refused"] if path is not None else {}
@@ -242,7 +241,7 @@ class KeyModule:
 
 
 def _stretched(pin: str, salt: bytes) -> bytes:
-    # A refused PIN is often the right one with a slip in it: its digest is made slow to guess.
+    # A rejected PIN is often a typo of the real one, so make its digest slow to brute-force.
     return hashlib.scrypt(pin.encode(), salt=salt, dklen=32, **_SCRYPT)
 
 

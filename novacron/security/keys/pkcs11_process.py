@@ -1,8 +1,7 @@
-"""The process that a PKCS#11 module is loaded into; :mod:`novacron.security.keys.pkcs11` starts it.
+"""The child process that loads a PKCS#11 module for :mod:`novacron.security.keys.pkcs11`.
 
-One request comes as JSON on standard input, one answer goes as JSON to standard output, and that is
-the process's life. It is started without the site module and imports nothing of this package, so
-that it costs little more than its interpreter.
+It reads one JSON request from stdin, writes one JSON response to stdout, and exits. For fast
+startup it runs without the site module and imports nothing from this package.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ _PROBE_BYTES = 32
 
 
 class Refusal(Exception):
-    """A kind of failure and its details; ``pkcs11_failures.py`` has the message for each kind."""
+    """A failed PKCS#11 request; ``pkcs11_failures.py`` has the message for each kind."""
 
     def __init__(self, kind: str, **details: Any) -> None:
         super().__init__(kind)
@@ -26,11 +25,11 @@ class Refusal(Exception):
 
 
 def main() -> int:
-    # Modules print what they like: standard output is kept for the answer.
+    # Modules may print to stdout, so reserve it for the response.
     answers = os.dup(1)
     os.dup2(2, 1)
     request = json.loads(sys.stdin.buffer.read())
-    # A call that hangs in the module ends with this process even when nobody is left to kill it.
+    # End a hung module call even if the parent is no longer there to kill this process.
     signal.signal(signal.SIGALRM, signal.SIG_DFL)
     signal.setitimer(signal.ITIMER_REAL, request["deadline"])
     sys.path[:] = request["path"]
@@ -42,7 +41,7 @@ def main() -> int:
     while data:
         data = data[os.write(answers, data) :]
     sys.stderr.flush()
-    # Not an ordinary end: that would call into the module once more, where it may hang.
+    # Skip the normal exit, which would call into the module again and might hang.
     os._exit(0)
 
 
@@ -59,7 +58,7 @@ def _serve(request: dict[str, Any]) -> dict[str, Any]:
     try:
         session = _session(library, request)
         results = [_perform(session, request, wanted) for wanted in request["operations"]]
-        # Which token has taken the PIN: others may have refused the same one.
+        # Report which token accepted the PIN: others may have rejected it.
         return {"results": results, "serial": session.token.serial.decode("utf-8", "replace")}
     except pkcs11.PKCS11Error as exc:
         raise Refusal("error", error=type(exc).__name__, detail=str(exc)) from None
@@ -76,7 +75,7 @@ def _session(library: Any, request: dict[str, Any]) -> Any:
     pin = request["pin"]
     if pin is None:
         raise Refusal("pin-needed", **about)
-    # The last attempt is a person's: a wrong PIN here would lock the token.
+    # Leave the final attempt to a human: a wrong PIN here would lock the token.
     if flags & TokenFlag.USER_PIN_LOCKED:
         raise Refusal("pin-locked", **about)
     if flags & TokenFlag.USER_PIN_FINAL_TRY:
@@ -203,8 +202,8 @@ def _decrypt(key: Any, sealed: bytes, context: str) -> str | None:
     try:
         return base64.b64encode(_gcm(key, False, sealed[:12], sealed[12:], context)).decode()
     except PKCS11Error:
-        # Modules call a tag that does not fit by several names, some of which also stand for their
-        # own trouble. Whether it is that shows in whether they open what they sealed themselves.
+        # Modules report a bad tag with codes that can also mean a device fault. A round trip of
+        # test data tells the two apart.
         nonce, probe = os.urandom(12), os.urandom(_PROBE_BYTES)
         if _gcm(key, False, nonce, _gcm(key, True, nonce, probe, context), context) != probe:
             raise

@@ -1,8 +1,7 @@
-"""``pkcs11:`` references (RFC 7512): which key in which token of which module.
+"""Parsing of PKCS#11 URIs (RFC 7512), which identify a module, token and key.
 
-Of the attributes of section 2.3 those are understood that say which token and which key it is, and
-of the query those that say where the module and the PIN are. An attribute that is not understood is
-an error and not ignored: leaving one out would match more than was asked for.
+Supported are the path attributes that select a token and key, and the query attributes that locate
+the module and PIN. An unsupported attribute is an error, because ignoring it would widen the match.
 """
 
 from __future__ import annotations
@@ -29,7 +28,7 @@ _LONGEST = 2048
 
 
 class KeyUri(Record):
-    """The attributes of a reference; None for those that it leaves out."""
+    """The attributes of a PKCS#11 URI; None if omitted."""
 
     token: str | None = None
     manufacturer: str | None = None
@@ -42,7 +41,7 @@ class KeyUri(Record):
     pin_source: str | None = None
 
     def __str__(self) -> str:
-        """The reference, spelled in one way; without its query, which says nothing of the key."""
+        """Return the canonical URI, without the query, which does not identify the key."""
         parts = [
             f"{name}={quote_from_bytes(str(value).encode(), safe=_SAFE_PATH)}"
             for name in _TEXT
@@ -56,14 +55,14 @@ class KeyUri(Record):
 
 
 def parse(reference: str) -> KeyUri:
-    """Take a ``pkcs11:`` reference apart.
+    """Parse a PKCS#11 URI.
 
     Raises:
-      SecretReferenceError: it is no such URI, leaves open which key is meant, or holds a PIN. The
-        message names attributes and never their values.
+      SecretReferenceError: The URI is invalid, names no key, or contains a PIN. The message never
+        includes attribute values.
     """
     if not reference.startswith(SCHEME) or len(reference) > _LONGEST:
-        _refuse("it does not begin with pkcs11:, or is too long")
+        _refuse("the URI does not start with pkcs11:, or is too long")
     path, _, query = reference[len(SCHEME) :].partition("?")
     found: dict[str, bytes] = {}
     for text, separator, known, plain in (
@@ -73,13 +72,16 @@ def parse(reference: str) -> KeyUri:
         for part in text.split(separator) if text else ():
             name, value = _attribute(part, known, plain)
             if name in found:
-                _refuse(f"{name} is there twice")
+                _refuse(f"duplicate attribute {name}")
             found[name] = value
     texts = {name: _decoded(name, found[name]) for name in found if name != "id"}
     if texts.get("type", "secret-key") != "secret-key":
-        _refuse("its type is not secret-key, and a master key is one")
+        _refuse("type must be secret-key")
     if not texts.get("object") and not found.get("id"):
-        _refuse("it names no key", "add object=LABEL, or id=%01%02 with the bytes of its id")
+        _refuse(
+            "the URI does not identify a key",
+            "add object=LABEL, or id=%01%02 with the bytes of its id",
+        )
     return KeyUri(
         **{name: texts.get(name) for name in _TEXT},
         slot_id=_slot(texts.get("slot-id")),
@@ -92,20 +94,19 @@ def parse(reference: str) -> KeyUri:
 def _attribute(part: str, known: tuple[str, ...], plain: re.Pattern[str]) -> tuple[str, bytes]:
     matched = _ATTRIBUTE.fullmatch(part)
     if matched is None:
-        _refuse("a part of it is not of the form name=value")
+        _refuse("an attribute is not of the form name=value")
     name, value = matched.groups()
     if name == "pin-value":
         _refuse(
-            "it holds a PIN, and the configuration is no place for secrets",
-            "put the PIN into a file with mode 0600 and name that with security.pkcs11_pin; change "
-            "the PIN if others may have read it",
+            "the URI contains a PIN, which must not be stored in the configuration",
+            "put the PIN in a file with mode 0600 and refer to it in security.pkcs11_pin; change the PIN if others may have read it",
         )
     if name not in known:
-        # A name that is not ours might be the beginning of a secret pasted here.
-        shown = name if name in _PATH + _QUERY or name in _FOREIGN else "one of its attributes"
-        _refuse(f"{shown} is not understood here")
+        # An unknown name might be part of a pasted secret.
+        shown = name if name in _PATH + _QUERY or name in _FOREIGN else "an attribute"
+        _refuse(f"{shown} is not supported")
     if plain.fullmatch(value) is None:
-        _refuse(f"the value of {name} holds a character that has to be written as %XX")
+        _refuse(f"the value of {name} contains a character that must be percent-encoded (%XX)")
     if not value:
         _refuse(f"{name} has no value")
     raw = value.encode("ascii")
@@ -150,6 +151,6 @@ def _refuse(why: str, remedy: str = "") -> NoReturn:
         "cannot use a pkcs11: reference",
         why=why,
         remedy=remedy
-        or "write pkcs11:token=TOKEN;object=LABEL; see the guide security, hardware modules",
+        or "use pkcs11:token=TOKEN;object=LABEL; see the security guide on hardware modules",
         key="security.master_key",
     )

@@ -1,6 +1,6 @@
 """Secret references: ``file:PATH``, ``env:NAME``, ``credential:NAME``.
 
-A configuration names where a secret lies and never holds it. Sources: systemd.exec(5) for
+The configuration refers to secrets and never contains them. See systemd.exec(5) for
 ``$CREDENTIALS_DIRECTORY``.
 """
 
@@ -20,7 +20,7 @@ from novacron.text import as_utf8
 
 MASTER_KEY_BYTES = 32
 _LARGEST_SECRET = 64 * 1024
-"""Bytes. A private key with its chain fits ten times; /dev/zero does not."""
+"""Ten times the size of a private key with its chain."""
 
 
 _variables: set[str] = set()
@@ -28,30 +28,32 @@ _variables: set[str] = set()
 
 
 def environment_of_children(environ: Mapping[str, str] | None = None) -> dict[str, str]:
-    """The environment for a child process: *environ*, by default this process's, without the
-    variables that secrets were read from. They are nobody else's, and would be in that program's
-    crash reports as well."""
+    """Return the environment for a child process, without the variables that held secrets.
+
+    They would otherwise leak to the child and its crash reports. *environ* defaults to
+    ``os.environ``.
+    """
     whole = os.environ if environ is None else environ
     return {name: value for name, value in whole.items() if name not in _variables}
 
 
 def register(value: str | bytes) -> None:
-    """Have every log record mask *value*."""
+    """Register a secret *value* for redaction from all logs."""
     from novacron.log.redaction import register_secret
 
     register_secret(value)
 
 
 MOST_TOKENS = 100
-"""The latest tokens are masked in all four encodings, which costs a search in every line of the log.
-In plain text every token is masked by its prefix, for ever."""
+"""Only recent tokens are redacted in all four encodings, which costs a search per log line.
+Plain-text tokens are always redacted by their prefix."""
 
 _tokens: OrderedDict[str, None] = OrderedDict()
 _tokens_lock = threading.Lock()
 
 
 def register_token(secret: str) -> None:
-    """Have every log record mask the token *secret*; see :data:`MOST_TOKENS`."""
+    """Register a token for redaction from logs; see :data:`MAX_REDACTED_TOKENS`."""
     from novacron.log.redaction import forget_secret, register_secret
 
     with _tokens_lock:
@@ -70,13 +72,13 @@ def read_secret(
     key: str,
     environ: Mapping[str, str] | None = None,
 ) -> bytes:
-    """The secret that *reference* leads to; the log masks it from now on. Blocks on the disk.
+    """Resolve a secret reference, and redact the secret from logs. Blocks.
 
     Args:
       key: The configuration key that holds the reference, for messages.
 
     Raises:
-      SecretReferenceError: there is no such thing, or others could have read it.
+      SecretReferenceError: The secret is missing or readable by other users.
     """
     environ = os.environ if environ is None else environ
     scheme, _, name = reference.partition(":")
@@ -86,7 +88,7 @@ def read_secret(
             raise SecretReferenceError(
                 f"cannot read the secret {reference}",
                 why=f"the environment variable {name} is not set",
-                remedy="set it for the node's process, or refer to a file or a systemd credential",
+                remedy="set the variable for the node's process, or refer to a file or a systemd credential",
                 key=key,
             )
         _variables.add(name)
@@ -96,25 +98,25 @@ def read_secret(
         if scheme == "credential" and not path.exists():
             raise SecretReferenceError(
                 f"cannot read the secret {reference}",
-                why=f"systemd passed no credential of this name (there is no {path})",
+                why=f"systemd passed no such credential ({path} does not exist)",
                 remedy=f"add LoadCredential={name}:PATH to the unit, or correct the name",
                 key=key,
             )
-        # Whatever editor saved it: a mark that nobody sees is no part of a password.
+        # A byte order mark added by an editor is not part of the secret.
         secret = as_utf8(read_secret_file(path, key=key, private=scheme == "file"))
     else:
-        # The text could be a secret that somebody pasted in the wrong place: not repeated.
+        # Do not echo the text: it could be a secret pasted by mistake.
         raise SecretReferenceError(
             "cannot read a secret",
-            why="its reference starts with none of file:, env:, credential:",
-            remedy="write file:PATH, env:NAME or credential:NAME",
+            why="the reference must start with file:, env: or credential:",
+            remedy="use file:PATH, env:NAME or credential:NAME",
             key=key,
         )
     if not secret.strip():
         raise SecretReferenceError(
             f"cannot use the secret {reference}",
-            why="it is empty",
-            remedy="put the secret there",
+            why="the secret is empty",
+            remedy="store the secret at that location",
             key=key,
         )
     register(secret.strip())
@@ -122,10 +124,10 @@ def read_secret(
 
 
 def secret_path(reference: str, *, key: str, environ: Mapping[str, str] | None = None) -> Path:
-    """The file of a ``file:`` or ``credential:`` reference.
+    """Return the file path of a ``file:`` or ``credential:`` reference.
 
     Raises:
-      SecretReferenceError: no credentials were passed, or the name is no file name.
+      SecretReferenceError: systemd passed no credentials, or the credential name is invalid.
     """
     environ = os.environ if environ is None else environ
     scheme, _, name = reference.partition(":")
@@ -142,63 +144,63 @@ def secret_path(reference: str, *, key: str, environ: Mapping[str, str] | None =
     if not name or "/" in name or name in (".", ".."):
         raise SecretReferenceError(
             f"cannot read the secret {reference}",
-            why="a credential's name is a file name, without a slash",
-            remedy="write credential:NAME as in LoadCredential=NAME:PATH",
+            why="a credential name must be a file name without a slash",
+            remedy="use credential:NAME as in LoadCredential=NAME:PATH",
             key=key,
         )
     return Path(directory) / name
 
 
 def read_secret_file(path: Path, *, key: str, private: bool = True) -> bytes:
-    """The content of *path*, which with *private* nobody but its owner may be able to read.
+    """Read a secret file; with *private*, require that only its owner can access it.
 
-    Not *private* is for systemd's credentials: the directory protects them, and those passed to a
-    service with a user of its own carry an ACL that shows as mode 0440.
+    systemd credentials are not *private*: their directory protects them, and for a non-root service
+    they carry an ACL that appears as mode 0440.
     """
     try:
         descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK)
     except FileNotFoundError as exc:
         raise SecretReferenceError(
             f"cannot read the secret file {path}",
-            why=dangling_link(path) or "there is no such file",
-            remedy="restore it, or correct the reference",
+            why=dangling_link(path) or "no such file",
+            remedy="restore the file, or correct the reference",
             key=key,
         ) from exc
     except OSError as exc:
         raise SecretReferenceError(
             f"cannot read the secret file {path}",
             why=exc.strerror or type(exc).__name__,
-            remedy="make it readable for the user the node runs as, and for nobody else",
+            remedy="make the file readable only by the node's user",
             key=key,
         ) from exc
     try:
-        # Looked at through the descriptor: the file that is checked is the file that is read.
+        # Check via the descriptor, so the file cannot be swapped before the read.
         found = os.fstat(descriptor)
         if not stat.S_ISREG(found.st_mode):
             raise SecretReferenceError(
                 f"cannot read the secret file {path}",
-                why="it is not a regular file",
-                remedy="refer to a file",
+                why="not a regular file",
+                remedy="refer to a regular file",
                 key=key,
             )
         if private and found.st_mode & 0o077:
             raise SecretReferenceError(
                 f"refusing the secret file {path}",
-                why=f"its mode {stat.S_IMODE(found.st_mode):04o} lets other users at it",
+                why=f"mode {stat.S_IMODE(found.st_mode):04o} allows access by other users",
                 remedy=f"run `chmod 600 {path}`, and replace the secret if others may have read it",
                 key=key,
             )
         if private and found.st_uid not in (os.geteuid(), 0):
             raise SecretReferenceError(
                 f"refusing the secret file {path}",
-                why=f"it belongs to user {found.st_uid}, who can change it",
+                why=f"the file is owned by another user (uid {found.st_uid})",
                 remedy=f"run `chown {os.geteuid()} {path}`",
                 key=key,
             )
         if found.st_size > _LARGEST_SECRET:
             raise SecretReferenceError(
                 f"cannot use the secret file {path}",
-                why=f"it is larger than {_LARGEST_SECRET} bytes",
+                why=f"the file is larger than {_LARGEST_SECRET} bytes",
                 remedy="refer to the file that holds the secret",
                 key=key,
             )
@@ -207,7 +209,7 @@ def read_secret_file(path: Path, *, key: str, private: bool = True) -> bytes:
         raise SecretReferenceError(
             f"cannot read the secret file {path}",
             why=exc.strerror or type(exc).__name__,
-            remedy="look at the kernel log for disk errors",
+            remedy="check the kernel log for disk errors",
             key=key,
         ) from exc
     finally:
@@ -215,23 +217,18 @@ def read_secret_file(path: Path, *, key: str, private: bool = True) -> bytes:
 
 
 def decode_master_key(text: bytes, where: str) -> bytes:
-    """The 32 bytes that *text* is the base64 of.
-
-    Raises:
-      SecretReferenceError: it is not base64, or not 32 bytes.
-    """
+    """Decode a base64 master key. Raises SecretReferenceError unless it decodes to 32 bytes."""
     try:
         key = base64.b64decode(text.strip(), validate=True)
         if len(key) == MASTER_KEY_BYTES:
             return key
-        why = f"it has {len(key)} bytes instead of {MASTER_KEY_BYTES}"
+        why = f"the key has {len(key)} bytes, expected {MASTER_KEY_BYTES}"
     except ValueError:
-        why = "it is not base64"
+        why = "invalid base64"
     raise SecretReferenceError(
         f"cannot use the master key from {where}",
         why=why,
-        # In this order: a new key on a node that has run before opens nothing.
-        remedy="put back the key that was there; only for a node that has never booted, make one "
-        "with `head -c 32 /dev/urandom | base64`",
+        # Restoring comes first: a new key cannot unseal an existing keyring.
+        remedy="restore the original key; only for a node that has never booted, generate one with `head -c 32 /dev/urandom | base64`",
         key="security.master_key",
     )

@@ -1,4 +1,4 @@
-"""The ring key: what a keyring's data keys are wrapped with, and its file is authenticated with."""
+"""The ring key, which wraps a keyring's data keys and authenticates its file."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ RING_KEY_BYTES = 32
 class RingKey:
     """A ring key, and the keys derived from it.
 
-    Each use has a key of its own (NIST SP 800-108 in spirit: HMAC with a label), so that the MAC in
-    the file says nothing about the key that wraps.
+    Each purpose has its own subkey (HMAC with a label, after NIST SP 800-108), so the file's MAC
+    reveals nothing about the wrapping key.
     """
 
     __slots__ = ("_authenticate", "_wrap", "check", "key")
@@ -24,7 +24,7 @@ class RingKey:
         self._wrap = derive(key, b"novacron keyring wrap v1")
         self._authenticate = derive(key, b"novacron keyring authenticate v1")
         self.check = derive(key, b"novacron keyring check v1").hex()
-        """In files of version 1, which key they are under."""
+        """Identifies the key in version 1 files."""
 
     @classmethod
     def new(cls) -> RingKey:
@@ -46,14 +46,14 @@ class RingKey:
         return nonce + AESGCM(self._wrap).encrypt(nonce, key, context)
 
     def unwrap(self, wrapped: bytes, context: bytes) -> bytes:
-        """Raises ``ValueError`` when *wrapped* was not wrapped by this key for *context*."""
+        """Unwrap a data key. Raises ValueError if the ring key or *context* is wrong."""
         from cryptography.exceptions import InvalidTag
         from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
         try:
             return AESGCM(self._wrap).decrypt(wrapped[:12], wrapped[12:], context)
         except (InvalidTag, ValueError):
-            raise ValueError("the wrapped key does not open") from None
+            raise ValueError("cannot unwrap the key") from None
 
 
 def derive(key: bytes, label: bytes) -> bytes:
