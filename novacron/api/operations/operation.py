@@ -1,4 +1,4 @@
-"""The ``@operation`` decorator, and the row of the table of operations that it declares."""
+"""The ``@operation`` decorator and the operation table entries that it declares."""
 
 from __future__ import annotations
 
@@ -19,72 +19,69 @@ if TYPE_CHECKING:
     from novacron.orchestration.tasks.queue import Task
 
 Handler = Callable[["Caller", Any], Awaitable[JsonObject]]
-"""Takes the caller and the request's record, and answers with plain values or an error of the
-taxonomy. It knows no web framework: the caller is allowed, the request valid, a change on record."""
+"""Takes the caller and request record; returns plain values or raises a NovaCronError. The call is
+already authorised, validated and, if it is a change, audited."""
 
 REQUESTS = ("novacron.api.operations.requests", "novacron.orchestration.requests")
-"""Modules with requests' records: those about the node, and those about its machines."""
 ANSWERS = "novacron.api.operations.answers"
 
 
 class Operation(Record):
-    """One operation. Records are named, not imported: Pydantic makes one in 0.4 ms, and a node that
-    nobody asks anything would make a hundred."""
+    """One API operation. Its records are referenced by name and loaded lazily: Pydantic takes 0.4
+    ms to build each, and there are a hundred."""
 
     name: str
     """Stable: OpenAPI's operationId."""
     action: str
-    """In :data:`novacron.security.access.policy.RULES`, which says who may."""
+    """The rule in :data:`novacron.security.access.policy.RULES` that authorises the call."""
     method: str
     path: str
-    """Below the prefix. A part in braces is the request's field of that name."""
+    """Relative to the API prefix. A segment in braces is the request field of that name."""
     handler: Handler
     request: str = "Nothing"
-    """Name of the request's record in one of :data:`REQUESTS`."""
+    """Name of the request record in one of :data:`REQUEST_MODULES`."""
     answer: str = "TaskStarted"
-    """Name of the answer's record in :data:`ANSWERS`: for the description, and for the tests that hold
-    real answers against it."""
+    """Name of the response record in :data:`RESPONSE_MODULE`, for the reference and tests."""
     lasts: str = ""
-    """The request's field that says how many seconds the call may take beyond what any may."""
+    """The request field that gives the seconds by which the call may exceed the request timeout."""
     creates: bool = False
-    """Whether the answer is a new resource (201)."""
+    """Whether the response is a new resource (201)."""
     forgiving: bool = False
-    """Whether parameters that it does not know are ignored. Those of the first release are: programs may
-    send some."""
+    """Whether unknown parameters are ignored, for compatibility with the first release."""
     orchestrated: bool = False
-    """Whether it needs the records of machines, images and tasks, which are read after READY."""
+    """Whether it needs the VM, image and task records, which are loaded after READY."""
     gathered: bool = False
-    """Whether other nodes may ask for it, to show the whole cluster, although it is not ``orchestrated``. Only for
-    operations that change nothing and reveal no secret."""
+    """Whether peers may call it for a cluster-wide view although it is not ``orchestrated``. Only
+    for read-only operations that reveal no secret."""
     dry_run: Literal["never", "always", "on request"] = "never"
-    """Whether it only says what its action would do. on request: if the request's field ``dry_run`` is true."""
+    """Whether the call is a dry run. on request: if the request's field ``dry_run`` is true."""
 
     @property
     def forwardable(self) -> bool:
-        """Whether ``/nodes/NODE/`` before its path has that node answer."""
+        """Whether the path prefix ``/nodes/NODE/`` forwards the call to that node."""
         return self.orchestrated or self.gathered
 
     def is_dry_run(self, fields: Mapping[str, Any]) -> bool:
-        """For a request with these *fields*, which need not be valid."""
+        """Return whether a request with these *fields*, valid or not, is a dry run."""
         if self.dry_run == "on request":
             return fields.get("dry_run") is True
         return self.dry_run == "always"
 
     @property
     def status(self) -> int:
-        """The HTTP status of a success."""
+        """The HTTP status of a successful call."""
         if self.answer == "TaskStarted":
             return 202
         return 201 if self.creates else 200
 
     @property
     def in_path(self) -> tuple[str, ...]:
-        """Fields that the path holds."""
+        """The names of the request fields that appear in the URL path."""
         return tuple(part[1:-1] for part in self.path.split("/") if part.startswith("{"))
 
     @property
     def has_body(self) -> bool:
-        """Whether fields come in a JSON body; else in the query."""
+        """Whether the request fields are sent in a JSON body rather than the query string."""
         return self.method in ("POST", "PUT", "PATCH")
 
     def request_record(self) -> type[BaseModel]:
@@ -108,7 +105,7 @@ def operation(
 
     Args:
       route: Method and path, such as ``POST /vms/{vm}/start``.
-      action: The rule that says who may call it; by default the rule called *name*.
+      action: The access rule that authorises the call; defaults to *name*.
       fields: Further fields of :class:`Operation`, such as ``answer``.
     """
 
@@ -124,7 +121,7 @@ def operation(
 
 
 class Group:
-    """The operations on one subject."""
+    """A group of related API operations."""
 
     forgiving = False
     orchestrated = False
@@ -134,7 +131,7 @@ class Group:
         self._services = services
 
     def table(self) -> tuple[Operation, ...]:
-        """A row for each method under :func:`operation`, in their order."""
+        """Return an Operation for each method decorated with :func:`operation`, in source order."""
         defaults = {"forgiving": self.forgiving, "orchestrated": self.orchestrated}
         return tuple(
             Operation(handler=getattr(self, name), **defaults | method.row)
@@ -144,16 +141,15 @@ class Group:
 
     @property
     def _orchestration(self) -> Orchestration:
-        """Raises:
-        NotHereError: this node has none, or it does not serve."""
+        """Return the orchestration component, or raise NotHereError if it is unavailable."""
         found = self._services.orchestration
         if found is None or not found.available:
             raise NotHereError(
-                "this node has no virtual machines, images or tasks",
-                why="it runs without orchestration"
+                "VMs, images and tasks are unavailable on this node",
+                why="the node runs without the orchestration component"
                 if found is None
-                else "its component orchestration does not serve",
-                remedy="`novacron components` says why",
+                else "the orchestration component is not running",
+                remedy="run `novacron components` to see why",
             )
         return found
 
@@ -162,14 +158,14 @@ class Group:
 
 
 async def opened(services: Services) -> None:
-    """Wait for the orchestration to have read its records, which it begins when the node is READY."""
+    """Wait until orchestration has loaded its records, which starts when the node is READY."""
     found = services.orchestration
     if found is not None and found.available:
         await found.opened()
 
 
 def request_record(name: str) -> type[BaseModel]:
-    """The request's record of that *name*."""
+    """Return the request record class called *name*."""
     for module in REQUESTS:
         found: type[BaseModel] | None = getattr(import_module(module), name, None)
         if found is not None:
@@ -178,13 +174,13 @@ def request_record(name: str) -> type[BaseModel]:
 
 
 def audited_as(action: str, *, dry_run: bool) -> str:
-    """The action in the audit log: a search for migrations must not find their dry runs."""
+    """Return the action name for the audit log, where dry runs get the suffix ``.plan``."""
     return f"{action}.plan" if dry_run else action
 
 
 def matched(template: str, path: str) -> dict[str, str] | None:
-    """The values in *path* for the parts in braces of *template*; None: it is another path. Part by part:
-    compiling an expression for each row would cost a boot 5 ms."""
+    """Match *path* against a route *template* and return its parameters, or None. Avoids regular
+    expressions: compiling one per route would add 5 ms to boot."""
     own, given = template.split("/"), path.split("/")
     if len(own) != len(given):
         return None
@@ -198,27 +194,27 @@ def matched(template: str, path: str) -> dict[str, str] | None:
 
 
 def named_node(in_path: dict[str, str], node: str) -> tuple[dict[str, str], str]:
-    """*in_path* and the node that the caller means: *node*, unless the machine is given as NAME@NODE."""
+    """Return the path fields and target node, which is *node* unless the VM is NAME@NODE."""
     name, at, place = in_path.get("vm", "").rpartition("@")
     return ({**in_path, "vm": name}, place) if at else (in_path, node)
 
 
 def directed(prefix: str, path: str) -> tuple[str, str]:
-    """The node that *path* names in ``/nodes/NODE/…``, or nothing, and the path of the call there."""
+    """Split a ``/nodes/NODE/…`` path into the node ("" if none) and the path on that node."""
     start = f"{prefix}/nodes/"
     node, slash, rest = path.removeprefix(start).partition("/")
     return (node, f"{prefix}/{rest}") if path.startswith(start) and slash and node else ("", path)
 
 
 def with_node(prefix: str, path: str, node: str) -> str:
-    """*path* of a call whose header ``Novacron-Node`` names *node*, in the form ``/nodes/NODE/…``.
+    """Rewrite *path* as ``/nodes/NODE/…`` for the *node* in a ``Novacron-Node`` header.
 
-    Raises InvalidRequestError: that is no node's name, or the path names another.
+    Raises InvalidRequestError if *node* is invalid or the path names a different node.
     """
     if not path.startswith(prefix + "/"):
         return path
     in_path, rest = directed(prefix, path)
     if "/" in node or in_path.lower() not in ("", node.lower()):
-        fault = "the path names another node" if in_path else "it is not a node's name or id"
+        fault = "the path names a different node" if in_path else "invalid node name or id"
         raise InvalidRequestError([("header.Novacron-Node", fault)])
     return f"{prefix}/nodes/{node}{rest.removeprefix(prefix)}"

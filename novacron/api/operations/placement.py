@@ -1,4 +1,4 @@
-"""Operations on where machines run."""
+"""Operations on VM placement and rebalancing."""
 
 from __future__ import annotations
 
@@ -19,17 +19,17 @@ class Placement(Group):
         "vm.create.plan", "POST /vms/plan", action="vm.create", answer="Placement", dry_run="always"
     )
     async def plan_creation(self, caller: Caller, request: requests.CreateVm) -> JsonObject:
-        """Where a new machine would be made, and why there. Makes none."""
+        """Show on which node a new VM would be created, and why. Creates nothing."""
         return await self._orchestration.scheduler.plan_new(request, here=caller.here)
 
     @operation("vm.place", "GET /vms/{vm}/place", action="vm.read", answer="Placement")
     async def plan(self, caller: Caller, request: requests.OfVm) -> JsonObject:
-        """Where a machine would run best, and why there. Moves nothing."""
+        """Show the best node for an existing VM, and why. Migrates nothing."""
         return await self._orchestration.scheduler.plan(request)
 
     @operation("cluster.rebalance", "POST /cluster/rebalance")
     async def rebalance(self, caller: Caller, request: requests.Rebalance) -> JsonObject:
-        """Move machines that run, one after the other, until no node is fuller than it may be."""
+        """Migrate running VMs, one at a time, until no node exceeds its utilisation limit."""
         rebalancer = self._orchestration.rebalancer
         return self._started(await rebalancer.start(request, str(caller), caller.principal))
 
@@ -41,5 +41,5 @@ class Placement(Group):
         dry_run="always",
     )
     async def plan_rebalance(self, caller: Caller, request: requests.Rebalance) -> JsonObject:
-        """The moves that would be made, with what each costs and gains. Moves nothing."""
+        """Show the migrations that a rebalance would perform, with their costs and gains."""
         return await self._orchestration.rebalancer.plan(request, caller.principal)

@@ -1,4 +1,4 @@
-"""Operations on the replicas that a node holds of other nodes' machines."""
+"""Operations on the replicas that a node stores of other nodes' VMs."""
 
 from __future__ import annotations
 
@@ -18,15 +18,15 @@ class Replicas(Group):
 
     @operation("replica.list", "GET /replicas", action="vm.read", answer="ReplicaList")
     async def all(self, caller: Caller, request: Nothing) -> JsonObject:
-        """The replicas that this node holds of other nodes' machines."""
+        """List the replicas that this node stores of other nodes' VMs."""
         return await self._orchestration.replicas.list()
 
     @operation("replica.clone", "POST /replicas/{replica}/clone")
     async def clone(self, caller: Caller, request: requests.CloneReplica) -> JsonObject:
-        """Make a new, stopped machine from a replica, which stays as it is."""
+        """Create a new, stopped VM from a replica. The replica is unchanged."""
         return self._started(await self._orchestration.replicas.clone(request, str(caller)))
 
     @operation("replica.delete", "DELETE /replicas/{replica}", answer="Deleted")
     async def delete(self, caller: Caller, request: requests.OfReplica) -> JsonObject:
-        """Delete a replica. If its machine still wants one, the next round makes it anew."""
+        """Delete a replica. If its VM is still replicated, the next round recreates it."""
         return await self._orchestration.replicas.delete(request.replica)

@@ -1,7 +1,7 @@
 """Request records of the operations on the node itself.
 
-A field that a route names in its path has the path's name. Annotations are objects, not strings:
-Pydantic would compile each.
+A path parameter has the same name as its field. Annotations are objects, not strings, which
+Pydantic would have to compile.
 """
 
 from typing import Annotated, Literal
@@ -13,9 +13,9 @@ from novacron.security.access.token_policy import LONGEST_TTL, NAME
 
 
 class Request(BaseModel):
-    """Unknown fields are errors: a misspelt option must not be ignored."""
+    """Base class of requests. Unknown fields are errors, so misspelt options are not ignored."""
 
-    # defer_build: most nodes are never asked most of this.
+    # defer_build: most nodes never receive most of these requests.
     model_config = ConfigDict(extra="forbid", frozen=True, defer_build=True)
 
 
@@ -24,9 +24,11 @@ class Nothing(Request):
 
 
 class Health(Request):
-    """How well the node is."""
+    """A health check of the node."""
 
-    depth: str = Field("shallow", pattern="^(shallow|deep|full)$", description="How hard to look.")
+    depth: str = Field(
+        "shallow", pattern="^(shallow|deep|full)$", description="Depth of the check."
+    )
 
 
 class OfComponent(Request):
@@ -36,12 +38,12 @@ class OfComponent(Request):
 
 
 class OfBoot(Request):
-    """One kept boot report."""
+    """One stored boot report."""
 
-    # The store behind it also takes paths and positions: neither matches.
+    # The report store also accepts paths and positions; the pattern excludes both.
     boot_id: str = Field(
         pattern="^[0-9a-f][0-9a-f-]{3,35}$",
-        description="A boot's id, or the first four or more characters of one.",
+        description="A boot id, or a prefix of at least four characters.",
     )
 
 
@@ -52,42 +54,50 @@ class OfKey(Request):
 
 
 class OfNode(Request):
-    """The anchors of a node."""
+    """The audit log anchors of a node."""
 
     node_id: str = Field(
         "",
         pattern="^[0-9a-f-]{0,36}$",
-        description="The id of a node; empty for the newest anchor of each.",
+        description="A node id; empty for the newest anchor of each node.",
     )
 
 
 class _AuditFilter(Request):
-    limit: int = Field(100, ge=1, le=500, description="How many at most.")
-    search: str = Field("", max_length=200, description="Words that each record holds.")
+    limit: int = Field(100, ge=1, le=500, description="Maximum number of records.")
+    search: str = Field("", max_length=200, description="Words that each record must contain.")
     action: str = Field("", max_length=200, description="Only actions with this prefix.")
     actor: str = Field("", max_length=200, description="Only actors with this prefix.")
     outcome: str = Field(
-        "", pattern="^(started|success|denied|failure)?$", description="Only with this outcome."
+        "",
+        pattern="^(started|success|denied|failure)?$",
+        description="Only records with this outcome.",
     )
     since: float | None = Field(
-        None, ge=0, le=2**40, description="Only from then on, in seconds since the epoch."
+        None,
+        ge=0,
+        le=2**40,
+        description="Only records at or after this time, in seconds since the epoch.",
     )
     until: float | None = Field(
-        None, ge=0, le=2**40, description="Only before then, in seconds since the epoch."
+        None,
+        ge=0,
+        le=2**40,
+        description="Only records before this time, in seconds since the epoch.",
     )
 
 
 class ReadAudit(_AuditFilter):
     """A page of the audit log."""
 
-    before: int | None = Field(None, ge=1, description="Only records below this number.")
+    before: int | None = Field(None, ge=1, description="Only records with a lower sequence number.")
 
 
 class ReadCluster(Request):
-    """What all nodes have, or one."""
+    """A query of all nodes, or of one."""
 
     node: str | None = Field(
-        None, min_length=1, max_length=253, description="Only of the node with this name or id."
+        None, min_length=1, max_length=253, description="Query only the node with this name or id."
     )
 
 
@@ -105,33 +115,33 @@ class ReadClusterAudit(ReadCluster, _AuditFilter):
 class OfToken(Request):
     """One token."""
 
-    id: str = Field(pattern="^[A-Za-z0-9_-]{1,64}$", description="The token's id; not the token.")
+    id: str = Field(pattern="^[A-Za-z0-9_-]{1,64}$", description="The token's id, not its secret.")
 
 
 class TokenRequest(Request):
-    """A token to make."""
+    """An API token to create."""
 
     name: str = Field(
-        description="What it is for; people read it.", json_schema_extra={"pattern": f"^{NAME}$"}
+        description="The token's purpose.", json_schema_extra={"pattern": f"^{NAME}$"}
     )
-    role: str = Field(pattern="^(viewer|operator|admin)$", description="What it may do.")
+    role: str = Field(pattern="^(viewer|operator|admin)$", description="The token's role.")
     ttl: float | None = Field(
-        None, ge=1, le=LONGEST_TTL, description="Seconds it is valid; null until it is revoked."
+        None, ge=1, le=LONGEST_TTL, description="Lifetime in seconds; null for no expiry."
     )
     resources: list[str] = Field(
         ["*"],
         min_length=1,
         max_length=32,
-        description="What it is narrowed to: tenant:NAME, directory:/PATH, with * at the end for all that begin so. Of each kind that is named it may touch nothing else; kinds that are not named are as the role gives them.",
+        description="Resources to restrict the token to: tenant:NAME or directory:/PATH, with a trailing * to match a prefix. For each kind listed, the token can access only those resources; other kinds are governed by its role.",
     )
     scope: Literal["node", "cluster"] | None = Field(
         None,
-        description="Who takes it: this node alone, or every node of its cluster. Null for cluster where the nodes share PostgreSQL, else node.",
+        description="Where the token is valid: on this node only, or on every node of the cluster. Null means cluster if the nodes share PostgreSQL, otherwise node.",
     )
 
 
 class RotationRequest(OfToken):
-    """How a token is to get its new secret."""
+    """A rotation of a token's secret."""
 
     model_config = ConfigDict(strict=True)
 
@@ -139,18 +149,18 @@ class RotationRequest(OfToken):
         3600.0,
         ge=0,
         le=30 * 86400,
-        description="Seconds the old secret is still accepted; 0 for one that leaked.",
+        description="Seconds for which the old secret is still accepted; use 0 if it has leaked.",
     )
     ttl: float | None = Field(
         None,
         ge=1,
         le=LONGEST_TTL,
-        description="Seconds the token is valid from now on; null for as long as before.",
+        description="The token's new lifetime in seconds from now; null keeps the previous one.",
     )
 
 
 class ListLinks(Request):
-    history: int = Field(120, ge=0, le=300, description="How many of each link's last samples.")
+    history: int = Field(120, ge=0, le=300, description="Number of recent samples per link.")
 
 
 class ListTransfers(Request):
@@ -159,7 +169,7 @@ class ListTransfers(Request):
     state: str = Field(
         "all",
         pattern="^(all|active|ended)$",
-        description="Which transfers: those under way, those that ended, or all.",
+        description="Which transfers to list: active, ended or all.",
     )
 
 
@@ -168,86 +178,88 @@ class OfTransfer(Request):
 
     id: str = Field(
         pattern="^[0-9a-f]{4,32}$",
-        description="A transfer's id, or the first four or more characters of one.",
+        description="A transfer id, or a prefix of at least four characters.",
     )
 
 
 class TransferRequest(Request):
-    """Files to send to another node, or to have it send here."""
+    """Files to send to or receive from another node."""
 
     model_config = ConfigDict(strict=True)
 
-    direction: Literal["send", "receive"] = Field(description="Away from this node, or to it.")
+    direction: Literal["send", "receive"] = Field(
+        description="send: from this node. receive: to it."
+    )
     node: str = Field(
         min_length=1,
         max_length=255,
-        description="The other node: its id, the first characters of one, or host[:port].",
+        description="The peer: its id, an id prefix, or host[:port].",
     )
     paths: list[Annotated[str, Field(min_length=1)]] = Field(
         min_length=1,
         max_length=options.MAX_PATHS,
-        description=f"Files and directories to move, up to {options.MAX_PATHS}: absolute on this node; on another also relative to the first of its dwcp.amst.directories.",
+        description=f"Files and directories to transfer, up to {options.MAX_PATHS}. Local paths must be absolute; remote paths may be relative to the peer's first dwcp.amst.directories entry.",
     )
     path: str = Field(
         min_length=1,
-        description="Where to: absolute on this node; on another also relative to the first of its dwcp.amst.directories. With / at its end, or with several paths, a directory to put them in.",
+        description="The destination. A local path must be absolute; a remote path may be relative to the peer's first dwcp.amst.directories entry. With a trailing / or several source paths, it is a directory.",
     )
-    recursive: bool = Field(False, description="Whether directories are moved with what they hold.")
-    overwrite: bool = Field(False, description="Whether files that are there are replaced.")
+    recursive: bool = Field(False, description="Whether to transfer directories recursively.")
+    overwrite: bool = Field(False, description="Whether to replace existing files.")
     on_change: options.OnChange = Field(
-        "refuse", description="What to do about a file that changes while it is sent."
+        "refuse", description="What to do if a file changes while it is being sent."
     )
     priority: options.Priority = Field(
         "normal",
-        description="Its share of a link beside others, by dwcp.acp.weights: 16, 4 or 1 unless set.",
+        description="The transfer's share of a contended link, weighted by dwcp.acp.weights (default 16, 4 or 1).",
     )
-    limit_bps: int = Field(0, ge=0, lt=2**63, description="Bytes a second at most; 0 for no limit.")
+    limit_bps: int = Field(0, ge=0, lt=2**63, description="Maximum bytes per second; 0: no limit.")
     floor_bps: int = Field(
         0,
         ge=0,
         lt=2**53,
-        description="Bytes a second that others on its link leave to it. With direction send only.",
+        description="Minimum bytes per second that other flows on the link leave to this transfer. Only with direction send.",
     )
     codec: str = Field(
         "",
         pattern=r"^(|auto|off|lz4|zstd(:-?[0-9]{1,2})?)$",
-        description="How what is sent is encoded: auto, off, lz4, zstd or zstd:LEVEL (-7 to 19); empty for what dwcp.hde of this node says. With direction send only: the sender decides.",
+        description="Compression: auto, off, lz4, zstd or zstd:LEVEL (-7 to 19); empty for this node's dwcp.hde setting. Only with direction send, since the sender chooses.",
     )
     deadline_seconds: float | None = Field(
         None,
         gt=0,
         le=366 * 86400,
-        description="Seconds after which it has failed if it is not done; null for never.",
+        description="Seconds after which an unfinished transfer fails; null for no deadline.",
     )
     tenant: str | None = Field(
         None,
         pattern=options.TENANT_PATTERN,
-        description="Whose files these are: what the receiver has of another tenant is never made use of. Null for dwcp.hde.tenant.",
+        description="The tenant that owns the files. The receiver never reuses another tenant's data. Null for dwcp.hde.tenant.",
     )
     dedup: options.DedupPolicy | None = Field(
         None,
-        description="Whether the receiver looks for what it holds in other files. Null for dwcp.hde.dedup.",
+        description="Whether the receiver deduplicates against its other files. Null for dwcp.hde.dedup.",
     )
 
 
 class LimitRequest(OfTransfer):
-    """A new limit for a transfer."""
+    """A new rate limit for a transfer."""
 
     model_config = ConfigDict(strict=True)
 
-    limit_bps: int = Field(ge=0, lt=2**63, description="Bytes a second at most; 0 for no limit.")
+    limit_bps: int = Field(ge=0, lt=2**63, description="Maximum bytes per second; 0: no limit.")
 
 
 class RecoverCluster(Request):
-    """A node that is to go on alone with the shared state."""
+    """A recovery of the cluster state on this node alone, after a permanent loss of quorum."""
 
     others_stay_off: bool = Field(
         False,
-        description="That no other node that kept the state runs on anywhere, or will before it can reach this one.",
+        description="Confirms that no other former member is running, or will run before it can reach this node.",
     )
     start_over: bool = Field(
         False,
-        description="No node has the state any more: begin a new one with this node's copy of the records.",
+        description="If no node has the cluster state any more, create a new one from this node's replica of the records.",
     )
 
 
@@ -255,37 +267,39 @@ class BackUpCluster(Request):
     """A part of a backup of the cluster's records."""
 
     id: str = Field(
-        "", pattern="^[0-9a-f]{0,16}$", description="From the first answer; empty begins."
+        "",
+        pattern="^[0-9a-f]{0,16}$",
+        description="The id from the first response; empty to start.",
     )
-    offset: int = Field(0, ge=0, le=2**31, description="Bytes of the file before this part.")
+    offset: int = Field(0, ge=0, le=2**31, description="Byte offset of this part in the file.")
 
 
 class UploadClusterBackup(BackUpCluster):
-    """A part of a backup file that is to be restored."""
+    """A part of a backup file to restore."""
 
-    data: str = Field("", description="Base64.")
+    data: str = Field("", description="The part's content, base64-encoded.")
 
 
 class RestoreCluster(Request):
     """A backup of the cluster's records to restore."""
 
-    id: str = Field(pattern="^[0-9a-f]{1,16}$", description="Of the complete upload.")
-    dry_run: bool = Field(False, description="Only say what would be restored.")
+    id: str = Field(pattern="^[0-9a-f]{1,16}$", description="Id of the completed upload.")
+    dry_run: bool = Field(False, description="Only report what would be restored.")
     with_tokens: bool = Field(
         False,
-        description="After a start-over: also restore API tokens, which may have been revoked since.",
+        description="After start_over, also restore API tokens, which may have been revoked since the backup.",
     )
 
 
 class JoinRequest(Request):
-    """A node that wants to join."""
+    """A node's request to join the cluster."""
 
     model_config = ConfigDict(strict=True)
 
     csr: str = Field(
         min_length=1,
         max_length=16384,
-        description="A certificate request (PKCS #10, PEM) with the URI name urn:novacron:node:<id>, signed by the node's ECDSA key.",
+        description="A CSR (PKCS #10, PEM) with the URI name urn:novacron:node:<id>, signed by the node's ECDSA key.",
     )
 
 
@@ -295,10 +309,10 @@ class JoinTokenRequest(Request):
     node_name: str | None = Field(
         None,
         pattern=r"^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$",
-        description="The new node's name, which its certificate then holds. A reinstalled host replaces the dead node with this name and its address.",
+        description="The new node's name, which is included in its certificate. A reinstalled host replaces the dead node with this name and its address.",
     )
     ttl: float | None = Field(
-        None, ge=1, le=30 * 86400, description="Seconds it is valid; null for 600."
+        None, ge=1, le=30 * 86400, description="Lifetime in seconds; null for 600."
     )
     with_addresses: bool = Field(
         False,
@@ -312,7 +326,7 @@ class RevocationRequest(Request):
     target: str = Field(
         min_length=1,
         max_length=128,
-        description="A node's name, its id or the beginning of that, or a serial.",
+        description="A node's name, id or id prefix, or a certificate serial number.",
     )
     reason: Literal[
         "unspecified",
@@ -320,30 +334,30 @@ class RevocationRequest(Request):
         "superseded",
         "cessation-of-operation",
         "privilege-withdrawn",
-    ] = Field("unspecified", description="As in RFC 5280.")
+    ] = Field("unspecified", description="The revocation reason, as in RFC 5280.")
 
 
 class OfModel(Request):
-    """One model."""
+    """One ML model."""
 
-    model: str = Field(pattern="^(bandwidth|lifetimes)$", description="Its name.")
+    model: str = Field(pattern="^(bandwidth|lifetimes)$", description="The model's name.")
 
 
 class OfModelVersion(OfModel):
     """A version of a model."""
 
-    version: str | None = Field(None, max_length=64, description="A number, or shipped.")
+    version: str | None = Field(None, max_length=64, description="A number, or `shipped`.")
 
 
 class TrainModel(OfModel):
-    """What to learn from."""
+    """A training run of an ML model."""
 
     traces: str | None = Field(
         None,
         max_length=4096,
-        description="File or directory of bandwidth traces on the node; null: what the node has seen.",
+        description="File or directory of bandwidth traces on the node; null for the node's own measurements.",
     )
-    seed: int = Field(0, ge=0, lt=2**32, description="Of the random numbers.")
+    seed: int = Field(0, ge=0, lt=2**32, description="The random seed.")
     promote: bool = Field(
-        False, description="Use it if it beats the version in use and the simple rules."
+        False, description="Activate the new version if it beats the active one and the heuristics."
     )

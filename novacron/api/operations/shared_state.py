@@ -1,4 +1,4 @@
-"""Operations on the state that the nodes of the cluster share."""
+"""Operations on the cluster state."""
 
 from __future__ import annotations
 
@@ -18,8 +18,7 @@ if TYPE_CHECKING:
 class SharedState(Group):
     @operation("cluster.read", "GET /cluster", answer="ClusterView")
     async def status(self, caller: Caller, request: requests.Nothing) -> JsonObject:
-        """Who keeps the state that the nodes share, who leads, why it is so, and what a lost node would
-        mean now."""
+        """Get the cluster's voters, leader and mode, and the effect of losing a node now."""
         view, trust = await self._state.describe(), self._services.trust
         if trust is not None and trust.available:
             view = {**view, "authority": await trust.describe_authority()}
@@ -27,16 +26,16 @@ class SharedState(Group):
 
     @operation("cluster.recover", "POST /cluster/recover", answer="ClusterView")
     async def recover(self, caller: Caller, request: requests.RecoverCluster) -> JsonObject:
-        """Go on with what this node has of the shared state, where most voters are lost for good. Refused
-        while another voter runs, and without the word that the others stay off."""
+        """Recover the cluster state from this node after most voters are permanently lost. Refused
+        while another voter is running, or without `others_stay_off`."""
         return await self._state.recover(
             others_stay_off=request.others_stay_off, start_over=request.start_over
         )
 
     @operation("cluster.backup", "POST /cluster/backup", answer="ClusterBackupPart")
     async def backup(self, caller: Caller, request: requests.BackUpCluster) -> JsonObject:
-        """Back up the cluster's records. Ask again with the id and the next offset until all bytes of the
-        file have come."""
+        """Download a backup of the cluster's records, one part per request. Repeat with the id and
+        the next offset until the file is complete."""
         about, data = await (await self._state.backups()).download(request.id, request.offset)
         return {**about, "data": base64.b64encode(data).decode()}
 
@@ -47,7 +46,7 @@ class SharedState(Group):
         answer="ClusterBackupUpload",
     )
     async def upload(self, caller: Caller, request: requests.UploadClusterBackup) -> JsonObject:
-        """Send the next part of a backup file, of 64 MiB at most, for a restore."""
+        """Upload the next part of a backup file to restore. The file is limited to 64 MiB."""
         from novacron.cluster.state.backup import PART_BYTES
         from novacron.cluster.state.backup_file import refused
 
@@ -55,7 +54,7 @@ class SharedState(Group):
             data = base64.b64decode(request.data, validate=True)
         except ValueError:
             raise refused(
-                "a part of the file is invalid base64", "encode it without line breaks"
+                "a part of the file is invalid base64", "encode the data without line breaks"
             ) from None
         id = (await self._state.backups()).upload(request.id, request.offset, data)
         caller.target = f"upload:{id}"
@@ -67,8 +66,8 @@ class SharedState(Group):
         "cluster.restore", "POST /cluster/restore", answer="ClusterRestore", dry_run="on request"
     )
     async def restore(self, caller: Caller, request: requests.RestoreCluster) -> JsonObject:
-        """Put back the records of an uploaded backup that the shared state lacks. Existing records stay,
-        no VM is started, and nothing that is revoked becomes valid again."""
+        """Restore the records of an uploaded backup that are missing from the cluster state.
+        Existing records are kept, no VM is started, and revocations stay in effect."""
         caller.target = f"{'dry-run' if request.dry_run else 'backup'}:{request.id}"
         backups = await self._state.backups()
         return await backups.restore(
@@ -77,12 +76,12 @@ class SharedState(Group):
 
     @property
     def _state(self) -> State:
-        """Raises NotHereError: it does not serve."""
+        """Return the cluster state component, or raise NotHereError if it is unavailable."""
         state = self._services.state
         if state is None or not state.available:
             raise NotHereError(
-                "this node knows nothing of a shared state",
-                why="its component state does not serve",
-                remedy="`novacron components` says why",
+                "the cluster state is unavailable on this node",
+                why="the state component is not running",
+                remedy="run `novacron components` to see why",
             )
         return state

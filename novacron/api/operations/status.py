@@ -1,4 +1,4 @@
-"""Operations that say how the node is, and what it knows of its machine and its neighbours."""
+"""Operations that report the status of the node, its host and its peers."""
 
 from __future__ import annotations
 
@@ -37,8 +37,7 @@ class Status(Group):
 
     @operation("status", "GET /status", action="status.read", answer="NodeStatus", gathered=True)
     async def status(self, caller: Caller, request: requests.Nothing) -> JsonObject:
-        """The node: identity, state, addresses, what is degraded and why, warnings, how many virtual
-        machines it has in which state and what they run on."""
+        """Get the node's id, state, addresses, degraded components, warnings and VM counts."""
         found = node_status(self._services.node, self._services.identity.node_id)
         orchestration = self._services.orchestration
         if orchestration is not None and orchestration.available:
@@ -47,7 +46,7 @@ class Status(Group):
 
     @operation("version", "GET /version", action="status.read", answer="Version")
     async def version(self, caller: Caller, request: requests.Nothing) -> JsonObject:
-        """The release that runs, and on what."""
+        """Get the NovaCron, Python and API versions of the node."""
         return {
             "version": __version__,
             "python": platform.python_version(),
@@ -57,8 +56,7 @@ class Status(Group):
 
     @operation("whoami", "GET /whoami", action="access.read", answer="CallerView")
     async def whoami(self, caller: Caller, request: requests.Nothing) -> JsonObject:
-        """The caller as the node knows it: by token or certificate, its role, and what it is narrowed
-        to."""
+        """Get the caller's identity (token or certificate), role and resource restrictions."""
         principal = caller.principal
         return {
             "kind": principal.kind,
@@ -69,8 +67,8 @@ class Status(Group):
 
     @operation("health", "GET /health", action="health.read", answer="NodeHealth")
     async def health(self, caller: Caller, request: requests.Health) -> JsonObject:
-        """Health of every component, and of the node as its worst. Shallow answers at once and may
-        be 5 s old; deep may take 1 s, full 5 s."""
+        """Get the health of every component, and the worst of them as the node's health. A shallow
+        check returns at once and may be 5 s old; deep may take 1 s, full 5 s."""
         found = await self._services.node.health(HealthDepth[request.depth.upper()])
         return {
             "state": overall_health([health.state for health in found.values()]).value,
@@ -86,7 +84,7 @@ class Status(Group):
         gathered=True,
     )
     async def components(self, caller: Caller, request: requests.Nothing) -> JsonObject:
-        """Every component: state, health, dependencies, attempts, the last failure."""
+        """List all components with their state, health, dependencies, attempts and last failure."""
         return {
             "components": [component_view(status) for status in self._services.node.components()]
         }
@@ -95,20 +93,20 @@ class Status(Group):
         "component.read", "GET /components/{name}", action="components.read", answer="ComponentView"
     )
     async def component(self, caller: Caller, request: requests.OfComponent) -> JsonObject:
-        """One component, with its figures where it has any."""
+        """Get one component, with its statistics if it has any."""
         status = self._services.node.component(request.name)
         return component_view(status, self._component(request.name))
 
     @operation("boot.read", "GET /boot", answer="BootReport", gathered=True)
     async def boot(self, caller: Caller, request: requests.Nothing) -> JsonObject:
-        """The report of this boot: phases, components, attempts, checkpoints, critical path."""
+        """Get this boot's report: phases, components, attempts, checkpoints and critical path."""
         return self._services.node.report()
 
     @operation(
         "boot.list", "GET /boot/reports", action="boot.read", answer="BootList", gathered=True
     )
     async def boots(self, caller: Caller, request: requests.Nothing) -> JsonObject:
-        """The boots whose reports are kept, newest first."""
+        """List the stored boot reports, newest first."""
         reports, problems = await trio.to_thread.run_sync(self._reports().newest)
         return {
             "reports": [report_summary(report.data) for report in reports],
@@ -123,7 +121,7 @@ class Status(Group):
         gathered=True,
     )
     async def kept_boot(self, caller: Caller, request: requests.OfBoot) -> JsonObject:
-        """A kept boot report, by its boot id or the first four or more characters of one."""
+        """Get a stored boot report by its boot id, or a prefix of at least four characters."""
         report = await trio.to_thread.run_sync(self._reports().find, request.boot_id)
         return report.data
 
@@ -134,7 +132,7 @@ class Status(Group):
         answer="ConfigurationView",
     )
     async def configuration(self, caller: Caller, request: requests.Nothing) -> JsonObject:
-        """Every key's value, without secrets; where they came from, and their digest."""
+        """Get all configuration values except secrets, with their source files and digest."""
         loaded = self._services.configuration.loaded
         return {
             "digest": loaded.digest,
@@ -144,48 +142,46 @@ class Status(Group):
 
     @operation("configuration.read", "GET /configuration/{key}", answer="KeyView")
     async def key(self, caller: Caller, request: requests.OfKey) -> JsonObject:
-        """One key: value, default, source, meaning, what is accepted."""
+        """Get one configuration key: value, default, source, meaning and accepted values."""
         return self._services.configuration.loaded.explain(request.key)._asdict()
 
     @operation("environment.read", "GET /environment", answer="Facts")
     async def environment(self, caller: Caller, request: requests.Nothing) -> JsonObject:
-        """What is known about the machine, one fact a probe."""
+        """Get the detected facts about the host, one per probe."""
         return {"facts": _plain(self._services.environment.facts())}
 
     @operation("environment.refresh", "POST /environment/refresh", answer="Facts")
     async def refresh(self, caller: Caller, request: requests.Nothing) -> JsonObject:
-        """Ask the machine again, and answer with the new facts."""
+        """Probe the host again and return the new facts."""
         await self._services.environment.refresh()
         return {"facts": _plain(self._services.environment.facts())}
 
     @operation("peer.list", "GET /peers", action="peers.read", answer="PeerList")
     async def peers(self, caller: Caller, request: requests.Nothing) -> JsonObject:
-        """Sessions with other nodes, their measured links, and the configured seeds."""
+        """List the peer sessions with their link measurements, and the configured seeds."""
         figures = self._network("peers").statistics()
         return {"peers": figures["peers"], "seeds": figures["seeds"]}
 
     @operation("node.list", "GET /nodes", action="peers.read", answer="NodeList")
     async def nodes(self, caller: Caller, request: requests.Nothing) -> JsonObject:
-        """Every node of the cluster that this one knows, itself first: name, id, where it listens, and how
-        long ago any node had a session with it."""
+        """List the known nodes, this one first, with name, id, address and time since last seen."""
         return {"nodes": self._network("nodes").nodes()}
 
     @operation("mode.read", "GET /mode", answer="ModeReport")
     async def mode(self, caller: Caller, request: requests.Nothing) -> JsonObject:
-        """The network mode of the node, whether it was measured or forced, and why; each path with
-        what was measured of it and the score of each mode; the latest switches. What was not measured
-        is null."""
+        """Get the node's network mode, whether it was measured or forced, and why. Includes each
+        path's measurements (null if missing) and mode scores, and recent switches."""
         return self._services.environment.mode_report()
 
     def _reports(self) -> ReportStore:
-        from novacron.boot.report_store import ReportStore  # No boot needs it before READY.
+        from novacron.boot.report_store import ReportStore  # Imported lazily to keep boot fast.
 
         return ReportStore(self._services.directory)
 
     def _network(self, what: str) -> Network:
         network = self._services.network
         if network is None:
-            raise NotHereError(f"there are no {what}", why="this node runs without the network")
+            raise NotHereError(f"cannot list {what}", why="the network component is disabled")
         return network
 
     def _component(self, name: str) -> Component | None:
@@ -239,7 +235,7 @@ def node_status(node: NodeView, node_id: str) -> JsonObject:
 
 
 def component_view(status: ComponentStatus, component: Component | None = None) -> JsonObject:
-    """*component*: its figures are added where it offers any."""
+    """Return a component's status as JSON, with the statistics of *component* if it has any."""
     view: JsonObject = {
         "name": status.name,
         "phase": status.phase.value,
@@ -271,7 +267,7 @@ def overall_health(states: list[HealthState]) -> HealthState:
 
 
 def report_summary(report: JsonObject) -> JsonObject:
-    """One line of the list of kept boot reports."""
+    """Summarise a boot report for the list of stored reports."""
     return {key: report.get(key) for key in ("boot_id", "started", "state", "seconds")} | {
         "degraded": [entry["name"] for entry in report.get("degraded", ())],
         "failure": (report.get("failure") or {}).get("component"),
@@ -279,7 +275,7 @@ def report_summary(report: JsonObject) -> JsonObject:
 
 
 def _health(status: ComponentStatus) -> Health:
-    """The health to show. A component that does not serve is not checked: its failure is shown."""
+    """Return a component's health, or its last failure if it is not running."""
     failure = status.failure
     if failure is None or status.state in _SERVING or status.health.state is HealthState.UNHEALTHY:
         return status.health

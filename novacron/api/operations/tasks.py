@@ -1,4 +1,4 @@
-"""Operations on tasks, and the feed of what changes."""
+"""Operations on tasks and events."""
 
 from __future__ import annotations
 
@@ -17,26 +17,25 @@ class Tasks(Group):
 
     @operation("task.list", "GET /tasks", action="task.read", answer="TaskList")
     async def all(self, caller: Caller, request: requests.ListTasks) -> JsonObject:
-        """Tasks under way and the last that ended, newest first."""
+        """List active and recently finished tasks, newest first."""
         return {"tasks": list(self._orchestration.tasks.list(request.state))}
 
     @operation("task.read", "GET /tasks/{task}", answer="Task", lasts="wait")
     async def watch(self, caller: Caller, request: requests.WatchTask) -> JsonObject:
-        """One task. With `wait`, the answer is held until the task's `version` is above the one given,
-        or it has ended."""
+        """Get one task. With `wait`, block until it ends or its `version` exceeds the given one."""
         return await self._orchestration.tasks.watch(request.task, request.version, request.wait)
 
     @operation("task.cancel", "POST /tasks/{task}/cancel", answer="Task")
     async def cancel(self, caller: Caller, request: requests.OfTask) -> JsonObject:
-        """End a task, and take back what it made."""
+        """Cancel a task and roll back its changes."""
         return await self._orchestration.tasks.cancel(request.task)
 
     @operation("event.list", "GET /events", action="vm.read", answer="EventList", lasts="wait")
     async def events(self, caller: Caller, request: requests.ReadEvents) -> JsonObject:
-        """What changed after a number: ask again with `next` as `after`. With `wait`, the answer is held
-        until there is something. `lost` says that the node no longer has all that came since.
-        With `kind=task` and a task's id as `name`, it follows that task on whichever node it runs."""
-        # Here: no boot needs it.
+        """List the events after a given number; pass `next` as `after` to continue. With `wait`,
+        block until an event occurs. `lost` means that some were discarded. With `kind=task` and a
+        task id as `name`, follow that task on whichever node it runs."""
+        # Imported lazily to keep boot fast.
         from novacron.api.task_events import TaskEvents
 
         if task := await TaskEvents.find(self._orchestration, caller, request):

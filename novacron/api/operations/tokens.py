@@ -1,4 +1,4 @@
-"""Operations on tokens: the node's own, and the cluster's in PostgreSQL or in the shared state."""
+"""Operations on API tokens: the node's own, and cluster tokens in PostgreSQL or etcd."""
 
 from __future__ import annotations
 
@@ -24,8 +24,8 @@ class Tokens(Group):
 
     @operation("token.list", "GET /tokens", action="token.read", answer="TokenList")
     async def all(self, caller: Caller, request: requests.Nothing) -> JsonObject:
-        """Every token of this node and of its cluster, the ones revoked lately included; never a
-        secret. While the database is away, those of this node, and why there are no others."""
+        """List node and cluster tokens, including recently revoked ones, without their secrets. If
+        the database is unavailable, returns the node's tokens and the reason."""
         own = self._services.security.tokens.list()
         answer: JsonObject = {"tokens": [token | {"scope": "node"} for token in own]}
         for store in (self._in_state, self._services.cluster_tokens):
@@ -39,7 +39,7 @@ class Tokens(Group):
 
     @operation("token.create", "POST /tokens", answer="CreatedToken", creates=True)
     async def create(self, caller: Caller, request: requests.TokenRequest) -> JsonObject:
-        """Make a token. Its secret is in this answer and nowhere else."""
+        """Create an API token. Its secret is returned only in this response."""
         in_database = self._services.cluster_tokens
         scope = request.scope or ("node" if in_database is None else "cluster")
         wanted = (request.name, request.role, request.ttl, request.resources)
@@ -51,8 +51,8 @@ class Tokens(Group):
         else:
             raise NotSharedError(
                 "cannot create a cluster token",
-                why="this node runs without the shared state, and shares no database",
-                remedy="see `novacron health`, or create a token of this node",
+                why="this node has neither the cluster state nor a shared database",
+                remedy="check `novacron health`, or create a token with the scope node",
                 key="database.engine",
             )
         caller.target = created.id
@@ -66,8 +66,8 @@ class Tokens(Group):
 
     @operation("token.revoke", "DELETE /tokens/{id}", answer="RevokedToken")
     async def revoke(self, caller: Caller, request: requests.OfToken) -> JsonObject:
-        """Make a token invalid: on this node from the next call on, on the others of its cluster
-        as soon as they hear of it; with PostgreSQL, within security.cluster_token_seconds."""
+        """Revoke a token, immediately on this node and on the others once they are notified. With
+        PostgreSQL, that takes at most security.cluster_token_seconds."""
         caller.target = id = request.id
         if shared := await self._cluster_store(id):
             await shared.revoke(id)
@@ -77,9 +77,8 @@ class Tokens(Group):
 
     @operation("token.rotate", "POST /tokens/{id}/rotate", answer="RotatedToken")
     async def rotate(self, caller: Caller, request: requests.RotationRequest) -> JsonObject:
-        """Give a token, of this node or of its cluster, a new secret, which is in this answer and
-        nowhere else. The old one is accepted until the grace is over, so that nobody is refused
-        meanwhile."""
+        """Give a node or cluster token a new secret, which is returned only in this response. The
+        old secret is accepted until the grace period ends, so clients are not interrupted."""
         caller.target = id = request.id
         if shared := await self._cluster_store(id):
             created = await shared.rotate(id, request.grace, request.ttl)
@@ -95,11 +94,11 @@ class Tokens(Group):
         return None if self._services.state is None else StateTokens(self._services.state)
 
     async def _cluster_store(self, id: str) -> ClusterTokens | StateTokens | None:
-        """Where the token *id* is stored; None for this node's own file."""
+        """Return the cluster store that holds the token *id*, or None for a node token."""
         if self._services.security.tokens.find(id):
             return None
         in_database, in_state = self._services.cluster_tokens, self._in_state
-        # A cluster that has added PostgreSQL keeps the tokens that it had.
+        # Tokens created before the cluster added PostgreSQL stay in the cluster state.
         if in_state and (in_database is None or await in_state.has(id)):
             return in_state
         return in_database

@@ -1,7 +1,7 @@
 """Operations on transfers between nodes.
 
-The gate has checked the caller's role. The handlers check which tenants and directories the caller may
-touch, since only they know the paths of a request and the tenant of a transfer.
+The gate checks the caller's role. The handlers check tenant and directory restrictions, since only
+they know a request's paths and a transfer's tenant.
 """
 
 from __future__ import annotations
@@ -27,8 +27,8 @@ class Transfers(Group):
 
     @operation("dwcp.read", "GET /dwcp", answer="DwcpView")
     async def dwcp(self, caller: Caller, request: requests.Nothing) -> JsonObject:
-        """What this node moves data with: protocol, encryption and RDMA as wanted and as they are
-        and why, and each link with its streams."""
+        """Get the status of the data transfer protocol (DWCP) and of each link and its streams.
+        Shows the configured and effective protocol, encryption and RDMA settings, and why."""
         return dict(self._dwcp.statistics())
 
     @operation(
@@ -40,8 +40,7 @@ class Transfers(Group):
         gathered=True,
     )
     async def links(self, caller: Caller, request: requests.ListLinks) -> JsonObject:
-        """The links that this node sends on: the rate now, the band of the next 30 s, what predicts it
-        and why, who shares it, and its last samples."""
+        """List outgoing links with their current rate, 30 s forecast, predictor, flows and samples."""
         from novacron.security.access.resources import is_narrowed
 
         network = self._services.network
@@ -55,8 +54,7 @@ class Transfers(Group):
 
     @operation("transfer.list", "GET /transfers", action="transfer.read", answer="TransferList")
     async def all(self, caller: Caller, request: requests.ListTransfers) -> JsonObject:
-        """Transfers under way and those that ended lately, newest first; of a narrowed caller, its
-        own."""
+        """List the active and recent transfers that the caller may see, newest first."""
         from novacron.security.access.policy import decide
 
         found = [
@@ -71,16 +69,17 @@ class Transfers(Group):
 
     @operation("transfer.read", "GET /transfers/{id}", answer="Transfer")
     async def view(self, caller: Caller, request: requests.OfTransfer) -> JsonObject:
-        """One transfer: how far it is, how fast, how its content was encoded and why, and what went
-        wrong."""
+        """Get one transfer: progress, rate, encoding decisions and errors."""
         return self._named(caller, request, "transfer.read").view()
 
     @operation("transfer.start", "POST /transfers", answer="Transfer", creates=True)
     async def start(self, caller: Caller, request: requests.TransferRequest) -> JsonObject:
-        """Send files to another node, or have it send some here. Answers once the transfer is on
-        record, before it has moved anything; with one that is under way already if it was asked for
-        the same. Files of this node outside of dwcp.amst.directories take the role admin, and a token
-        that is not narrowed to directories."""
+        """Start sending files to another node, or receiving files from it.
+
+        Returns once the transfer is recorded, before data is sent. A request identical to an active
+        transfer returns that transfer. Local files outside dwcp.amst.directories require an admin
+        token that is not restricted to directories.
+        """
         from novacron.security import Role
         from novacron.security.access import resources
 
@@ -94,8 +93,8 @@ class Transfers(Group):
             f"a transfer for the tenant {tenant}",
         )
         principal = caller.principal
-        # A narrowed caller's directories were compared by the text of the path. That holds only
-        # where no link is followed, which is so in the configured directories.
+        # Directory restrictions were checked on the path's text. That is safe only if no symlink is
+        # followed, as in the configured directories.
         anywhere = principal.role.allows(Role.ADMIN) and not resources.is_narrowed(
             principal.resources, "directory"
         )
@@ -103,8 +102,8 @@ class Transfers(Group):
             for path in local:
                 if not transfers.context.confinement.contains(path):
                     raise _outside(path, principal.role)
-        # The check above only gives an early answer. The transfer opens each directory itself and
-        # follows no link, so it cannot be led outside later.
+        # The check above only fails early. The transfer opens each directory itself without
+        # following symlinks, so it cannot escape later.
         start = transfers.send if request.direction == "send" else transfers.receive
         started = await start(request.node, options, anywhere=anywhere)
         caller.target = started.id.hex()
@@ -112,22 +111,22 @@ class Transfers(Group):
 
     @operation("transfer.pause", "POST /transfers/{id}/pause", answer="Transfer")
     async def pause(self, caller: Caller, request: requests.OfTransfer) -> JsonObject:
-        """Stop moving data, and keep what is there."""
+        """Pause a transfer, keeping the data transferred so far."""
         return await self._control(caller, request, "pause")
 
     @operation("transfer.resume", "POST /transfers/{id}/resume", answer="Transfer")
     async def resume(self, caller: Caller, request: requests.OfTransfer) -> JsonObject:
-        """Go on with a paused transfer."""
+        """Resume a paused transfer."""
         return await self._control(caller, request, "resume")
 
     @operation("transfer.cancel", "POST /transfers/{id}/cancel", answer="Transfer")
     async def cancel(self, caller: Caller, request: requests.OfTransfer) -> JsonObject:
-        """End a transfer for good. Partial files are removed, complete ones stay."""
+        """Cancel a transfer. Partial files are removed; complete files are kept."""
         return await self._control(caller, request, "cancel")
 
     @operation("transfer.limit", "POST /transfers/{id}/limit", answer="Transfer")
     async def limit(self, caller: Caller, request: requests.LimitRequest) -> JsonObject:
-        """Set how fast a transfer may be, from now on."""
+        """Change a transfer's rate limit."""
         return await self._control(caller, request, "limit", request.limit_bps)
 
     @property
@@ -135,15 +134,14 @@ class Transfers(Group):
         dwcp = self._services.dwcp
         if dwcp is None:
             raise NotHereError(
-                "there are no transfers",
+                "transfers are unavailable",
                 why="this node runs without DWCP",
-                remedy="`novacron components` says why",
+                remedy="run `novacron components` to see why",
             )
         return dwcp
 
     def _named(self, caller: Caller, request: requests.OfTransfer, action: str) -> Transfer:
-        """The transfer that *request* names, if the caller may do *action* to it; the audit log has its
-        whole id from here on."""
+        """Find the requested transfer, make it the audit target and authorise *action* on it."""
         transfer = self._dwcp.transfers.registry.find(request.id)
         caller.target = transfer.id.hex()
         caller.allow(action, self._concerned(transfer), f"{action} of {transfer.id.hex()}")
@@ -157,7 +155,7 @@ class Transfers(Group):
         return transfer.view()
 
     def _concerned(self, transfer: Transfer) -> list[str]:
-        """The directories and the tenant of *transfer*, which decide who may see and control it."""
+        """Return the directories and tenant of *transfer*, which determine who may access it."""
         from novacron.security.access import resources
 
         local = transfer.options.paths if transfer.role == "sender" else [transfer.destination]
@@ -173,18 +171,18 @@ def _outside(path: str, role: Role) -> ForbiddenError:
 
     narrowed = role.allows(Role.ADMIN)
     return ForbiddenError(
-        f"{path[:200]!r} may not be moved by "
-        + ("a token narrowed to directories" if narrowed else "the role operator"),
-        why="it leads outside of the directories for transfers",
-        remedy="name its directory in the configuration"
+        f"{path[:200]!r} cannot be transferred with "
+        + ("a token restricted to directories" if narrowed else "the operator role"),
+        why="the path is outside the transfer directories",
+        remedy="add its directory to the configuration"
         if narrowed
-        else "use a token with the role admin, or name its directory in the configuration",
+        else "use an admin token, or add its directory to the configuration",
         key="dwcp.amst.directories",
     )
 
 
 def _options(wanted: requests.TransferRequest, tenant: str) -> TransferOptions:
-    """Check what the fields of the request cannot check alone. Raises InvalidRequestError."""
+    """Validate a transfer request and return its options, or raise InvalidRequestError."""
     from novacron.dwcp.amst.transfers.options import MAX_PATH_BYTES, TransferOptions
     from novacron.dwcp.hde import choice
 
@@ -193,20 +191,20 @@ def _options(wanted: requests.TransferRequest, tenant: str) -> TransferOptions:
     named = [(f"body.paths.{i}", path, sent) for i, path in enumerate(wanted.paths)]
     for where, path, local in (*named, ("body.path", wanted.path, not sent)):
         if not path or len(path.encode("utf-8", "surrogatepass")) > MAX_PATH_BYTES:
-            faults.append((where, f"a path has 1 to {MAX_PATH_BYTES} bytes"))
+            faults.append((where, f"a path must be 1 to {MAX_PATH_BYTES} bytes long"))
         elif "\0" in path or any("\ud800" <= c <= "\udfff" for c in path):
-            faults.append((where, "it holds what no path can"))
+            faults.append((where, "the path contains invalid characters"))
         elif local and not path.startswith("/"):
-            faults.append((where, "a path of this node is absolute"))
+            faults.append((where, "a local path must be absolute"))
     fault = choice.fault_of(wanted.codec)
     if fault:
         faults.append(("body.codec", fault))
     if wanted.codec and not sent:
-        faults.append(("body.codec", "the node that sends decides how it encodes"))
+        faults.append(("body.codec", "only the sending node can choose the codec"))
     if wanted.floor_bps and not sent:
-        faults.append(("body.floor_bps", "a floor is given at the node that sends"))
+        faults.append(("body.floor_bps", "only the sending node can set a minimum rate"))
     if 0 < wanted.limit_bps < wanted.floor_bps:
-        faults.append(("body.floor_bps", "the floor is above the limit"))
+        faults.append(("body.floor_bps", "the minimum rate exceeds the rate limit"))
     if faults:
         raise InvalidRequestError(faults)
     given = wanted.model_dump(exclude={"direction", "node", "deadline_seconds"}, exclude_none=True)

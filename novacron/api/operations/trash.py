@@ -18,12 +18,12 @@ class Trash(Group):
 
     @operation("trash.list", "GET /trash", action="vm.read", answer="TrashList")
     async def all(self, caller: Caller, request: Nothing) -> JsonObject:
-        """What restores, rollbacks, fail-overs and removals of disks have displaced on this node."""
+        """List this node's trash: data from restores, rollbacks, fail-overs and disk removals."""
         return await self._orchestration.trash.list()
 
     @operation("cluster.trash.list", "GET /cluster/trash", action="vm.read", answer="ClusterTrash")
     async def of_cluster(self, caller: Caller, request: Nothing) -> JsonObject:
-        """The trash of this node and of all others that answer."""
+        """List the trash of all reachable nodes."""
         orchestration = self._orchestration
         entries = list((await orchestration.trash.list())["entries"])
         others, missing = await orchestration.forwarder.gather(
@@ -37,11 +37,11 @@ class Trash(Group):
 
     @operation("trash.restore", "POST /trash/{entry}/restore")
     async def restore(self, caller: Caller, request: requests.RestoreTrashEntry) -> JsonObject:
-        """Bring an entry back. The state that it replaces goes to the trash in turn, and is in the task's
-        result as `trash`. An entry whose VM is gone becomes a new, stopped VM."""
+        """Restore a trash entry. The replaced state goes to the trash; see the result's `trash`. An
+        entry whose VM no longer exists becomes a new, stopped VM."""
         return self._started(await self._orchestration.trash.restore(request, str(caller)))
 
     @operation("trash.purge", "DELETE /trash/{entry}")
     async def purge(self, caller: Caller, request: requests.OfTrashEntry) -> JsonObject:
-        """Delete an entry for good, and free its space."""
+        """Permanently delete a trash entry and free its space."""
         return self._started(await self._orchestration.trash.purge(request, str(caller)))

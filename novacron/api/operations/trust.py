@@ -23,17 +23,18 @@ class Trust(Group):
 
     @operation("node.join", "POST /join", answer="Joined")
     async def join(self, caller: Caller, request: requests.JoinRequest) -> JsonObject:
-        """Let a node join: a certificate for its request, in exchange for its join token. Repeating
-        the request with the same key has the same answer, until the token expires."""
+        """Join a node to the cluster: issue a certificate in exchange for a CSR and a join token.
+        Repeating the request with the same key returns the same response until the token expires.
+        """
         security = self._services.security
         name = caller.principal.name
         if not caller.private:
             # An eavesdropper may have the token now.
             await trio.to_thread.run_sync(security.join_tokens.revoke_blocking, name)
             raise ClearTextError(
-                "the join is refused",
-                why="its token came over a connection without TLS, and is revoked therefore",
-                remedy="set api.tls to on here, and make another token",
+                "join refused",
+                why="the join token was sent without TLS and has been revoked",
+                remedy="set api.tls to on for this node, and create a new join token",
                 key="api.tls",
             )
         trust = self._services.trust
@@ -67,8 +68,8 @@ class Trust(Group):
     async def create_join_token(
         self, caller: Caller, request: requests.JoinTokenRequest
     ) -> JsonObject:
-        """Create a token with which one host joins the cluster. Ask a node that holds the CA key: a
-        voter, or the first node. The token is in this answer and nowhere else."""
+        """Create a token that lets one host join the cluster. It is returned only once. Send the
+        request to a node that holds the CA key: a voter, or the first node."""
         from novacron.api.operations.voter_addresses import other_voters, own_addresses
         from novacron.cluster.addressed_token import encode
 
@@ -91,8 +92,8 @@ class Trust(Group):
         forgiving=False,
     )
     async def revoke(self, caller: Caller, request: requests.RevocationRequest) -> JsonObject:
-        """Revoke all certificates of a node, or one by its serial, in the whole cluster. Ask a node that
-        holds the CA key. It cannot be undone."""
+        """Revoke all certificates of a node, or one by serial number, in the whole cluster. Send
+        the request to a node that holds the CA key. This cannot be undone."""
         caller.target = f"certificate:{request.target}"
         admission = await self._admission()
         return {"revoked": await admission.revoke(request.target.strip(), request.reason)}
@@ -101,29 +102,29 @@ class Trust(Group):
         trust = self._services.trust
         if trust is None or not trust.available:
             raise NotHereError(
-                "this node admits and revokes no nodes",
-                why="its component trust does not serve",
-                remedy="`novacron components` says why",
+                "this node cannot admit nodes or revoke certificates",
+                why="the trust component is not running",
+                remedy="run `novacron components` to see why",
             )
         return await trust.admission()
 
     @operation("certificate.renew", "POST /certificate/renew", answer="RenewedCertificate")
     async def renew(self, caller: Caller, request: requests.Nothing) -> JsonObject:
-        """Take a new certificate into use now: issued here where the node holds its authority's key,
-        else by a peer."""
+        """Renew the node's certificate now: locally if it holds the CA key, otherwise via a peer."""
         trust = self._services.trust
         if trust is None:
-            raise NotHereError("no certificate is renewed", why="this node runs without trust")
+            raise NotHereError("cannot renew the certificate", why="the trust component is absent")
         await trust.renew()
         material = self._services.security.certificates.material
         return {"serial": material.serial, "not_after": documents.to_text(material.not_after)}
 
     @operation("anchor.list", "GET /audit/anchors", action="anchors.read", answer="AnchorList")
     async def anchors(self, caller: Caller, request: requests.OfNode) -> JsonObject:
-        """Where the audit logs of the nodes stood when, as the database they share has it: the last 5,000
-        anchors of a node or the newest of each, newest first; whether the database keeps the nodes from
-        changing them; none where the node shares no database. `novacron audit verify --anchors` holds a
-        log against them."""
+        """List the audit log anchors (checkpoints) in the shared database, newest first.
+
+        Returns the last 5,000 of one node or the newest of each, and whether the table is
+        append-only; none without a shared database. Used by `novacron audit verify --anchors`.
+        """
         services = self._services
         if services.configuration.loaded.settings.database.engine != "postgresql":
             return {"shared": False, "append_only": None, "anchors": []}
@@ -132,7 +133,7 @@ class Trust(Group):
         table = CheckpointTable(services.database)
         found = await table.newest(request.node_id)
         may_change = await table.may_change()
-        # In a thread: a list of thousands takes the loop's time otherwise.
+        # In a thread: thousands of entries would block the event loop.
         entries = await trio.to_thread.run_sync(lambda: [anchor.document() for anchor in found])
         return {"shared": True, "append_only": not may_change, "anchors": entries}
 
@@ -145,7 +146,7 @@ class Trust(Group):
         gathered=True,
     )
     async def audit(self, caller: Caller, request: requests.ReadAudit) -> JsonObject:
-        """Records of this node's audit log, newest first: ask again with `next` as `before`."""
+        """List this node's audit records, newest first; pass `next` as `before` to continue."""
         from novacron.security.audit.export import Selection
         from novacron.security.audit.pages import newest
 
@@ -156,7 +157,7 @@ class Trust(Group):
         )
 
     def _peer_address(self) -> str:
-        """Where other nodes reach this one; only the port where it listens on every address."""
+        """Return this node's peer address, or only the port if it listens on all addresses."""
         given = self._services.configuration.loaded.settings.network.advertise_address
         address = given or self._services.node.addresses.get("peer", "")
         host, port = partition_address(address)

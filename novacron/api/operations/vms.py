@@ -18,84 +18,83 @@ class Vms(Group):
 
     @operation("vm.list", "GET /vms", action="vm.read", answer="VmList")
     async def all(self, caller: Caller, request: Nothing) -> JsonObject:
-        """Every machine of this node in short: without disks, network cards and snapshots."""
+        """List this node's VMs, without their disks, NICs and snapshots."""
         return {"vms": list(self._orchestration.machines.list())}
 
     @operation("vm.read", "GET /vms/{vm}", answer="Vm")
     async def view(self, caller: Caller, request: requests.OfVm) -> JsonObject:
-        """One machine, whole: what it is doing, its disks, network cards and snapshots."""
+        """Get one VM with its state, disks, NICs and snapshots."""
         stranded = await self._orchestration.failover.stranded.view(request.vm)
         return stranded or await self._orchestration.machines.view(request.vm)
 
     @operation("vm.create", "POST /vms")
     async def create(self, caller: Caller, request: requests.CreateVm) -> JsonObject:
-        """Make a machine and start it, on the node that is best for it unless one is named. Refused at once
-        where a name, image, port, size or the host's memory will not do. The task's result has the machine."""
+        """Create and start a VM, on the best node unless one is given; the task's result is the VM.
+        Refused at once if a name, image, port or size is unusable, or the host lacks memory."""
         scheduler = self._orchestration.scheduler
         return await scheduler.create(request, str(caller), caller.principal, here=caller.here)
 
     @operation("vm.edit", "PATCH /vms/{vm}", answer="Vm")
     async def edit(self, caller: Caller, request: requests.EditVm) -> JsonObject:
-        """Change a machine. Only what is given changes; `restart_needed` says whether some of it waits
-        for the next start."""
+        """Update the given settings of a VM. `restart_needed` shows whether a restart is required."""
         return await self._orchestration.scheduler.edit(request)
 
     @operation("vm.delete", "DELETE /vms/{vm}")
     async def delete(self, caller: Caller, request: requests.DeleteVm) -> JsonObject:
-        """Delete a machine with its disks and snapshots. One that runs is refused without `force`."""
+        """Delete a VM with its disks and snapshots. A running VM requires `force`."""
         return self._started(await self._orchestration.machines.delete(request, str(caller)))
 
     @operation("vm.start", "POST /vms/{vm}/start")
     async def start(self, caller: Caller, request: requests.OfVm) -> JsonObject:
-        """Start a machine."""
+        """Start a VM."""
         return self._started(await self._orchestration.machines.start(request, str(caller)))
 
     @operation("vm.stop", "POST /vms/{vm}/stop")
     async def stop(self, caller: Caller, request: requests.StopVm) -> JsonObject:
-        """Ask the guest to shut down; with `force`, end it at once."""
+        """Shut down the guest gracefully; with `force`, power off the VM immediately."""
         return self._started(await self._orchestration.machines.stop(request, str(caller)))
 
     @operation("vm.restart", "POST /vms/{vm}/restart")
     async def restart(self, caller: Caller, request: requests.RestartVm) -> JsonObject:
-        """Shut the guest down and start it again; with `force`, without asking it."""
+        """Shut down a VM and start it again; with `force`, skip the graceful shutdown."""
         return self._started(await self._orchestration.machines.restart(request, str(caller)))
 
     @operation("vm.pause", "POST /vms/{vm}/pause", answer="Vm")
     async def pause(self, caller: Caller, request: requests.OfVm) -> JsonObject:
-        """Halt a machine's processors. Its memory stays."""
+        """Pause a VM's vCPUs. Its memory is preserved."""
         return await self._orchestration.machines.pause(request)
 
     @operation("vm.resume", "POST /vms/{vm}/resume", answer="Vm")
     async def resume(self, caller: Caller, request: requests.OfVm) -> JsonObject:
-        """Go on with a paused machine."""
+        """Resume a paused VM."""
         return await self._orchestration.machines.resume(request)
 
     @operation("vm.snapshot", "POST /vms/{vm}/snapshots")
     async def snapshot(self, caller: Caller, request: requests.TakeSnapshot) -> JsonObject:
-        """Keep a machine as it is now, to return to."""
+        """Create a snapshot of a VM."""
         return self._started(await self._orchestration.machines.snapshot(request, str(caller)))
 
     @operation("vm.restore", "POST /vms/{vm}/restore")
     async def restore(self, caller: Caller, request: requests.RestoreSnapshot) -> JsonObject:
-        """Return a VM to a snapshot. What was written since goes to the trash; see the result's `trash`."""
+        """Restore a VM from a snapshot. Later writes go to the trash; see the result's `trash`."""
         return self._started(await self._orchestration.machines.restore(request, str(caller)))
 
     @operation("vm.snapshot.delete", "DELETE /vms/{vm}/snapshots/{snapshot}")
     async def delete_snapshot(self, caller: Caller, request: requests.DeleteSnapshot) -> JsonObject:
-        """Delete a snapshot. The machine stays as it is."""
+        """Delete a snapshot. The VM's current state is unchanged."""
         return self._started(
             await self._orchestration.machines.delete_snapshot(request, str(caller))
         )
 
     @operation("vm.clone", "POST /vms/{vm}/clone")
     async def clone(self, caller: Caller, request: requests.CloneVm) -> JsonObject:
-        """Make another machine from one, or from a snapshot of it. The task's result has its `id` and `name`."""
+        """Clone a VM or one of its snapshots. The task's result has the clone's `id` and `name`."""
         return self._started(await self._orchestration.machines.clone(request, str(caller)))
 
     @operation("vm.migrate", "POST /vms/{vm}/migrate")
     async def migrate(self, caller: Caller, request: requests.MigrateVm) -> JsonObject:
-        """Move a machine to another node of the cluster. One that runs goes on running. The task's result
-        has `seconds` and `downtime_seconds`."""
+        """Migrate a VM to another node of the cluster, live if it is running. The task's result has
+        `seconds` and `downtime_seconds`."""
         return self._started(await self._orchestration.migration.migrate(request, str(caller)))
 
     @operation(
@@ -106,37 +105,36 @@ class Vms(Group):
         dry_run="always",
     )
     async def plan_migration(self, caller: Caller, request: requests.MigrateVm) -> JsonObject:
-        """Whether a VM could migrate to another node, how much would be sent, and how long that would
-        take. Moves nothing."""
+        """Check whether a VM can migrate to a node, and estimate size and duration (dry run)."""
         return await self._orchestration.migration.dry_run(request)
 
     @operation("vm.disk.add", "POST /vms/{vm}/disks")
     async def add_disk(self, caller: Caller, request: requests.AddDisk) -> JsonObject:
-        """Give a machine another, empty disk."""
+        """Add an empty disk to a VM."""
         return self._started(await self._orchestration.machines.add_disk(request, str(caller)))
 
     @operation("vm.disk.resize", "PATCH /vms/{vm}/disks/{disk}")
     async def resize_disk(self, caller: Caller, request: requests.ResizeDisk) -> JsonObject:
-        """Make a disk larger."""
+        """Grow a VM's disk."""
         return self._started(await self._orchestration.machines.resize_disk(request, str(caller)))
 
     @operation("vm.disk.remove", "DELETE /vms/{vm}/disks/{disk}")
     async def remove_disk(self, caller: Caller, request: requests.RemoveDisk) -> JsonObject:
-        """Take a disk from a VM. Its content goes to the trash; see the result's `trash`."""
+        """Remove a disk from a VM. Its content goes to the trash; see the result's `trash`."""
         return self._started(await self._orchestration.machines.remove_disk(request, str(caller)))
 
     @operation("vm.exec", "POST /vms/{vm}/exec", answer="Executed", lasts="timeout")
     async def execute(self, caller: Caller, request: requests.Execute) -> JsonObject:
-        """Run a command in the guest, by its guest agent, and answer with what it said."""
+        """Run a command in the guest through the guest agent and return its output."""
         return await self._orchestration.machines.execute(request)
 
     @operation("vm.log", "GET /vms/{vm}/log", answer="ConsoleLog")
     async def log(self, caller: Caller, request: requests.ReadLog) -> JsonObject:
-        """What the machine's serial console showed last."""
+        """Get the tail of a VM's serial console log."""
         return await self._orchestration.machines.log(request)
 
     @operation("vm.usage", "GET /vms/{vm}/usage", action="vm.read", answer="UsageHistory")
     async def usage(self, caller: Caller, request: requests.ReadVmUsage) -> JsonObject:
-        """What a machine has used of processors, memory, disks and network while it ran on this node."""
+        """Get a VM's CPU, memory, disk and network usage history on this node."""
         machine = await self._orchestration.machines.view(request.vm)
         return self._orchestration.usage.view(request.span, machine["id"])

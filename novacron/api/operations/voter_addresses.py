@@ -1,4 +1,4 @@
-"""Where a new host finds the cluster, for the token of ``novacron cluster add``."""
+"""The addresses that ``novacron cluster add`` puts in a join token."""
 
 from __future__ import annotations
 
@@ -25,28 +25,28 @@ class NodeAddresses(Record):
 
 
 def own_addresses(services: Services) -> NodeAddresses:
-    """Raises HostSettingsError: no other node could join this one."""
+    """Return this node's API and peer addresses, or raise HostSettingsError if not joinable."""
     settings, bound = services.configuration.loaded.settings, services.node.addresses
     peer = settings.network.advertise_address or bound.get("peer", "")
     api = settings.api
     if api.tls == "off" or (api.tls == "auto" and is_loopback(api.listen_address)):
-        why, key = "its API has no TLS, or listens on loopback only", "api.listen_address"
+        why, key = "the API has no TLS, or listens on loopback only", "api.listen_address"
     elif not is_address(peer) or is_wildcard(host_of(peer)):
-        why, key = "it does not know at which address others reach it", "network.advertise_address"
+        why, key = "the node has no address to advertise to peers", "network.advertise_address"
     else:
         host = host_of(peer) if is_wildcard(api.listen_address) else api.listen_address
         return NodeAddresses(join_address(host, split_address(bound["rest"])[1]), peer)
     raise HostSettingsError(
         "no host can join this node yet",
         why=why,
-        remedy=f"run `novacron cluster init --address IP` on it first, or set {key} and restart it",
+        remedy=f"run `novacron cluster init --address IP` on this node first, or set {key} and restart the node",
         key=key,
     )
 
 
 async def other_voters(services: Services, own: NodeAddresses) -> list[NodeAddresses]:
-    """The connected voters. They are taken to use this node's API port; if one does not, the new host
-    tries the next."""
+    """Return the addresses of the connected voters, assuming they use this node's API port. If one
+    does not, the joining host tries the next."""
     state, network = services.state, services.network
     if state is None or network is None or not state.available or state.is_standalone:
         return []

@@ -1,1 +1,1 @@
-"""The operations as REST. A call passes ``probes``, ``gate``, ``router`` and ``validation``."""
+"""The REST API. A call passes through ``probes``, ``gate``, ``router`` and ``validation``."""
