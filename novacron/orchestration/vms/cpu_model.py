@@ -15,7 +15,7 @@ log = logging.getLogger("novacron.vm")
 
 
 async def checked_cpu_model(hypervisor: Hypervisor, text: str) -> str:
-    """*text* as QEMU spells it.
+    """Validate the CPU model *text* and return it in QEMU's spelling.
 
     Raises:
       VmInvalidError: QEMU does not know the model or one of its flags, or this host lacks its level.
