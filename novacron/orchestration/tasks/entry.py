@@ -1,4 +1,4 @@
-"""A task in memory: its stored record, and what only this run of the node knows of it."""
+"""A task in memory: its stored record plus runtime state."""
 
 from __future__ import annotations
 
@@ -39,12 +39,15 @@ class Entry:
         self.cancel_requested = False
         self.rollback_lock = trio.Lock()
         self.retrying_rollback = False
-        """Whether the ended task holds its resources again, to finish its rollback."""
+        """Whether the finished task holds its resources again to retry its rollback."""
 
     @classmethod
     def restored(cls, task: Task) -> Entry:
-        """A task of an earlier run. Versions are not stored, and clients wait for one above the last that
-        they saw: its age in milliseconds is above any of those."""
+        """Create the entry for a task loaded from an earlier run of the node.
+
+        Versions are not stored, so the task's age in milliseconds is used: it exceeds any version
+        seen.
+        """
         entry = cls(task)
         entry.version += max(0, int((time.time() - task.created_at) * 1000))
         return entry

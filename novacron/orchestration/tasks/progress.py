@@ -1,34 +1,32 @@
-"""How fast work goes on, and when it will be done. Pure."""
+"""Pure estimators of a task's speed and remaining time."""
 
 from __future__ import annotations
 
 from novacron.record import Record
 
 SETTLED = 0.5
-"""Seconds that say something of those to come."""
 WINDOW = 10.0
-"""Seconds that count: links and disks change."""
 
 
 HOPELESS = 0.9
-"""Part of a round that has to be sent again, from which on nobody can tell the end."""
+"""If this fraction of a round must be resent, the remaining time is unpredictable."""
 
 
 class Progress(Record):
-    """How far a task is."""
+    """The progress of a task."""
 
     done: int = 0
     total: int = 0
     unit: str = ""
     text: str = ""
     per_second: float = 0.0
-    """Units; 0: nobody can tell."""
+    """Units per second; 0 if unknown."""
     seconds_left: float | None = None
 
 
 class Speed(Record):
     per_second: float = 0.0
-    """0: nobody can tell."""
+    """0 if unknown."""
     seconds_left: float | None = None
 
 
@@ -36,14 +34,14 @@ UNKNOWN = Speed()
 
 
 class Pace:
-    """The speed of work towards a total, estimated from its steps."""
+    """Estimates speed and remaining time from progress reports."""
 
     def __init__(self) -> None:
         self._what: tuple[str, int] = ("", 0)
         self._seen: list[tuple[float, int]] = []
 
     def look(self, now: float, text: str, done: int, total: int) -> Speed:
-        """*text* and *total* say whether it is still the same work."""
+        """Add a progress sample and return the speed. A new *text* or *total* resets the estimate."""
         if not total:
             return UNKNOWN
         if (text, total) != self._what or done < self._seen[-1][1]:
@@ -61,14 +59,12 @@ class Pace:
 
 
 class RoundsPace:
-    """The speed of sending memory that the guest keeps writing to: each round sends what the one before
-    left."""
+    """Estimates the remaining time of a live migration whose guest keeps dirtying memory."""
 
     def __init__(self) -> None:
         self._round = 0
         self._begin = 0
         self._again = 0.0
-        """Part of a round that the next one has to send again."""
 
     def look(self, number: int, remaining: int, per_second: float) -> Speed:
         if number > self._round:

@@ -1,4 +1,4 @@
-"""Snapshots of VMs: created, restored and deleted, also while the VM runs."""
+"""Creating, restoring and deleting VM snapshots, also while the VM runs."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ class SnapshotTask(TaskArguments):
     KIND = "vm.snapshot"
     id: str
     snapshot: str
-    """The id that it gets."""
+    """Id of the new snapshot."""
     name: str
     memory: bool = True
 
@@ -54,7 +54,7 @@ class DeleteSnapshotTask(TaskArguments):
     id: str
     snapshot: str
     gone: tuple[tuple[str, str], ...] = ()
-    """Its volumes, which no record names any more when the task is resumed."""
+    """The snapshot's volumes; a resumed task can no longer find them in the VM's record."""
 
 
 class RemoveFile(UndoStep):
@@ -88,7 +88,7 @@ class Snapshots:
         tasks.register_undo(RemoveFile, self._remove_file, safe_later=True)
 
     def find(self, vm: Vm, reference: str) -> Snapshot:
-        """Raises VmNotFoundError, VmInvalidError."""
+        """Look up a snapshot of *vm* by name or id. Raises VmNotFoundError, VmInvalidError."""
         return find(
             reference,
             {snapshot.id: snapshot for snapshot in vm.visible_snapshots()},
@@ -100,7 +100,7 @@ class Snapshots:
     # --- Creating --------------------------------------------------------------------------------
 
     async def take(self, request: TakeSnapshot, caller: str) -> Task:
-        """Create a snapshot, with the memory of a running VM if that is requested.
+        """Queue a task that creates a snapshot, with the memory of a running VM if requested.
 
         Raises VmError: the name is taken, there is nothing to save, or no space for it.
         """
@@ -118,9 +118,8 @@ class Snapshots:
         for snapshot in vm.visible_snapshots():
             if snapshot.name.lower() == arguments.name.lower():
                 raise VmConflictError(
-                    f"{vm.name} has a snapshot {snapshot.name} already",
-                    remedy="choose another name, or delete it: "
-                    f"novacron vm snapshots {vm.name} --delete {snapshot.name}",
+                    f"{vm.name} already has a snapshot named {snapshot.name}",
+                    remedy=f"choose another name, or delete the snapshot: novacron vm snapshots {vm.name} --delete {snapshot.name}",
                 )
         self._layers.check_snapshot_limit(vm)
         memory = arguments.memory and vm.id in self._power.guests
@@ -148,7 +147,7 @@ class Snapshots:
         )
         for file in snapshot.saved_files():
             await context.record_undo(RemoveFile(pool=vm.pool, file=file))
-        context.progress("preparing its disks")
+        context.progress("preparing disks")
         overlays = await self._layers.prepare(context, vm)
 
         async def capture() -> None:
@@ -168,7 +167,7 @@ class Snapshots:
                 driver_for(self._pools, vm.pool),
                 snapshot.memory,
                 capture,
-                lambda part: context.progress("saving its memory", int(part * size), size, "bytes"),
+                lambda part: context.progress("saving memory", int(part * size), size, "bytes"),
             )
             snapshot = snapshot.model_copy(
                 update={"memory_bytes": saved.bytes, "paused_seconds": saved.paused_seconds}
@@ -192,10 +191,7 @@ class Snapshots:
     # --- Restoring -------------------------------------------------------------------------------
 
     async def restore(self, request: RestoreSnapshot, caller: str) -> Task:
-        """Return the VM to a snapshot. What it has written since goes to the trash.
-
-        Raises VmError: there is no such snapshot, or the VM as it was is not admitted.
-        """
+        """Queue a task that restores a snapshot; later writes go to the trash. Raises VmError."""
         vm = self._inventory.machine(request.vm)
         snapshot = self.find(vm, request.snapshot)
         _check_not_temporary(vm, snapshot, "restore")
@@ -215,7 +211,7 @@ class Snapshots:
     # --- Deleting --------------------------------------------------------------------------------
 
     async def delete(self, request: DeleteSnapshot, caller: str) -> Task:
-        """Delete a snapshot and merge its overlays, while the VM keeps running."""
+        """Queue a task that deletes a snapshot and merges its overlays while the VM runs."""
         vm = self._inventory.machine(request.vm)
         snapshot = self.find(vm, request.snapshot)
         _check_not_temporary(vm, snapshot, "delete")
@@ -236,10 +232,10 @@ class Snapshots:
     async def remove(
         self, context: TaskContext, vm: Vm, snapshot_id: str, gone: Iterable[tuple[str, str]]
     ) -> None:
-        """Delete a snapshot or a trash entry of *vm*, whose volumes are *gone*, and end the task.
+        """Delete a snapshot or trash entry of *vm* with its volumes, and commit the task.
 
-        Once the record is removed the task is done, whatever becomes of the merge: a task that failed or
-        was cancelled would tell the operator that the snapshot is still there.
+        Once the record is removed the task succeeds even if the merge does not: a failed or
+        cancelled task would suggest that the snapshot still exists.
         """
         for name in pools_of_vm(vm):
             await self._pools.check(self._pools.get(name))
@@ -254,23 +250,23 @@ class Snapshots:
             for file in files:
                 await self._remove_file(RemoveFile(pool=vm.pool, file=file))
             if postponed := await self._layers.tidy(vm.id, gone, context):
-                result["warning"] = f"its space is freed later: {postponed}"
+                result["warning"] = f"the snapshot's space will be freed later: {postponed}"
         except VmError as exc:
             log.warning("cannot merge overlays now: %s", exc, extra={"vm": vm.name})
-            result["warning"] = f"its space is not freed yet: {exc}"
+            result["warning"] = f"the snapshot's space is not freed yet: {exc}"
             await self._restores.clean_up_later(vm, gone, files)
         except trio.Cancelled:
             if context.cancelled:
                 with trio.CancelScope(shield=True):
                     await self._restores.clean_up_later(vm, gone, files)
-                    late = "it was deleted before the cancellation; a new task frees its space"
+                    late = "the snapshot was deleted before the cancellation; a new task frees its space"
                     await context.commit(result=result | {"warning": late})
             raise
         await context.commit(result=result)
 
 
 def _volumes_of(vm: Vm, snapshot: Snapshot) -> tuple[tuple[str, str], ...]:
-    """Pool and name of the volumes that hold the disks of *snapshot*."""
+    """Return the (pool, name) of each volume that holds a disk of *snapshot*."""
     return tuple((disk.pool, disk.file) for disk in writable_disks(as_it_was(vm, snapshot)))
 
 
@@ -278,7 +274,7 @@ def _check_not_temporary(vm: Vm, snapshot: Snapshot, verb: str) -> None:
     if snapshot.temporary:
         raise VmConflictError(
             f"cannot {verb} the snapshot {snapshot.name} of {vm.name}",
-            why="an export is reading it, and deletes it afterwards",
+            why="an export is reading the snapshot and will delete it afterwards",
             remedy="wait for the export, or cancel it: novacron task list",
         )
 
@@ -286,8 +282,8 @@ def _check_not_temporary(vm: Vm, snapshot: Snapshot, verb: str) -> None:
 def _deleted_meanwhile(vm: Vm, verb: str) -> VmNotFoundError:
     return VmNotFoundError(
         f"cannot {verb} the snapshot of {vm.name}",
-        why="an earlier task has deleted the snapshot",
-        remedy=f"`novacron vm snapshots {vm.name}` shows what there is",
+        why="an earlier task deleted the snapshot",
+        remedy=f"list the remaining snapshots: novacron vm snapshots {vm.name}",
     )
 
 

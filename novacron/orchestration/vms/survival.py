@@ -1,4 +1,4 @@
-"""Which machines can survive their node."""
+"""Checks whether a VM can fail over to another node."""
 
 from __future__ import annotations
 
@@ -11,59 +11,56 @@ from novacron.vm.storage.volumes import volumes_of
 
 
 def obstacle(machine: Vm, images: Mapping[str, Image], pools: Iterable[Pool]) -> str:
-    """Why no other node could start *machine*; empty: one can. *images*: those known here, by id."""
+    """Return why no other node could start *vm*, or an empty string. *images* is keyed by id."""
     if machine.replicate_seconds:
         return ""
     shared = {pool.name for pool in pools if pool.shared}
     for disk in machine.disks:
         if disk.pool not in shared:
-            return f"its disk {disk.name} lies in the pool {disk.pool}, which is not shared"
+            return f"disk {disk.name} is in pool {disk.pool}, which is not shared"
     for pool in sorted({machine.pool} | {layer.pool for layer in volumes_of(machine)}):
         if pool not in shared:
-            return f"it has files in the pool {pool}, which is not shared"
+            return f"the VM has files in pool {pool}, which is not shared"
     for part, id in (("kernel", machine.kernel), ("initrd", machine.initrd)):
         image = images.get(id) if id else None
         if image is not None and image.pool not in shared:
-            return f"its {part} lies in the pool {image.pool}, which is not shared"
+            return f"the VM's {part} is in pool {image.pool}, which is not shared"
     return ""
 
 
 def unfenced(hypervisor: str) -> list[str]:
-    """When a machine that another node has taken may still run or write here, whatever the launcher does.
+    """List the cases in which fencing cannot stop a failed-over VM from running or writing here.
 
-    Args:
-      hypervisor: What this host itself runs on; ``none``: bare metal.
+    *hypervisor* is what this host itself runs on; ``none`` means bare metal.
     """
     found = [
-        "node and launcher that are both frozen while the machine is not",
+        "a freeze of both node and launcher while the VM keeps running",
         "writes that take more than 3 s to reach a shared pool",
     ]
     if hypervisor != "none":
-        found.append(f"a pause of this host, which is a virtual machine itself ({hypervisor})")
+        found.append(f"a pause of this host, which is itself a VM ({hypervisor})")
     return found
 
 
 def check_replicable(machine: Vm, pools: Iterable[Pool]) -> None:
-    """Raises VmConflictError: it is to have a replica, and has files in a shared pool."""
+    """Raise VmConflictError if *vm* is replicated but has files in a shared pool."""
     used = {machine.pool} | {layer.pool for layer in volumes_of(machine)}
     for pool in pools:
         if machine.replicate_seconds and pool.shared and pool.name in used:
             raise VmConflictError(
-                f"{machine.name} cannot have both a replica and files in the pool {pool.name}",
-                why="that pool is shared: after the loss of a node its files would be newer than the replica",
-                remedy="have all of it in shared pools, which needs no --replicate, or nothing of it",
+                f"{machine.name} cannot have both a replica and files in pool {pool.name}",
+                why="the pool is shared, so after a node failure its files would be newer than the replica",
+                remedy="use only shared pools, which need no --replicate, or only local pools",
             )
 
 
 def check_survives(machine: Vm, images: Mapping[str, Image], pools: Sequence[Pool]) -> None:
-    """Raises VmConflictError: it is to outlive its node, and could not."""
+    """Raise VmConflictError if *vm* has fail-over enabled but could not fail over."""
     check_replicable(machine, pools)
     if machine.on_node_loss == "restart" and (why := obstacle(machine, images, pools)):
         raise VmConflictError(
             f"{machine.name} cannot restart on another node",
             why=why,
-            remedy="have its disks copied to another node with --replicate 5m, or "
-            "have all of it in a pool that every node mounts, and name that in vm.shared_pools; "
-            "`novacron pool` shows which are shared",
+            remedy="replicate the VM's disks with --replicate 5m, or use only pools that every node mounts and list them in vm.shared_pools; `novacron pool` shows which are shared",
             key="vm.shared_pools",
         )

@@ -1,4 +1,4 @@
-"""A machine as the node shows it: its description, and what it is doing."""
+"""JSON views of a VM: its spec and runtime state."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ _DOING = {
     "vm.start": "starting",
     "vm.stop": "stopping",
 }
-"""The state shown for a stopped machine while a task works on it."""
+"""The state shown for a stopped VM while a task works on it."""
 
 
 def summary(machine: Vm, power: Power, busy: str, accelerator: str) -> JsonObject:
-    """The fields of a machine in a list."""
+    """Return the fields of a VM that appear in a list."""
     guest = power.guests.get(machine.id)
     started = guest.started_at if guest else None
     taken = machine.last_takeover()
@@ -53,7 +53,7 @@ def summary(machine: Vm, power: Power, busy: str, accelerator: str) -> JsonObjec
 
 
 def details(machine: Vm, guest: Guest | None, used: dict[str, int], directory: str) -> JsonObject:
-    """The further fields in the view of one machine. *used*: bytes that each disk takes, by its id."""
+    """Return the extra fields of a VM's detail view. *used*: allocated bytes by disk id."""
     return {
         "disks": [
             {

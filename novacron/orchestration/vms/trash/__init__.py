@@ -1,1 +1,1 @@
-"""The trash: what restores, rollbacks and fail-overs displace, kept for a stated time."""
+"""The trash: data replaced by restores, rollbacks and fail-overs, retained for a set time."""

@@ -1,7 +1,6 @@
-"""How long each entry of the trash has left. Pure.
+"""Pure computation of the retention time left for each trash entry.
 
-The time is counted down while the node runs, not read from the calendar: a clock that jumps, or that is
-wrong after a boot, must not empty the trash.
+Time counts down only while the node runs: a wrong or jumping clock must not empty the trash.
 """
 
 from __future__ import annotations
@@ -15,12 +14,12 @@ from novacron.vm.spec import Stored
 
 MAX_CLOCK_DRIFT_SECONDS: Final = 30.0
 MIN_FIRST_SECONDS: Final = 86400.0
-"""What an entry gets at least when it is first seen: it may come from a node with another clock."""
+"""Minimum time left for a newly seen entry, which may come from a node with another clock."""
 
 
 class Countdown(Stored):
     seconds_left: dict[str, float] = Field(default_factory=dict)
-    """By the entry's id."""
+    """By entry id."""
 
     def advanced(
         self,
@@ -29,11 +28,10 @@ class Countdown(Stored):
         clock_seconds: float | None,
         retention_seconds: float,
     ) -> Countdown:
-        """The countdown *elapsed_seconds* later.
+        """Return the countdown as it stands *elapsed_seconds* later.
 
-        Args:
-          expires_in: Every entry, with the seconds until its stated expiry by the host's clock.
-          clock_seconds: How far that clock has moved meanwhile; None: unknown, as after a restart.
+        *expires_in* has the seconds until each entry's expiry by the host's clock, and
+        *clock_seconds* how far that clock has advanced (None if unknown, as after a restart).
         """
         steady = (
             clock_seconds is not None

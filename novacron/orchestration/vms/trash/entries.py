@@ -1,7 +1,7 @@
-"""Entries of the trash, and their records. Pure.
+"""Trash entries and their stored records; no I/O.
 
-What a VM's task displaces stays among the VM's snapshots, marked as displaced: merges and migrations respect
-it, and an older node takes it for a snapshot. Once the VM is gone, its record and directories are a folder.
+An entry of an existing VM is a snapshot marked as displaced: merges and migrations preserve it, and
+an older node sees a normal snapshot. A deleted VM's record and directories become a folder.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ Kind = Literal["state", "disk", "vm", "files"]
 
 
 class Folder(Stored):
-    """Directories in the trash of pools: those of a VM that is gone, or one with orphaned files."""
+    """Trashed directories in storage pools: those of a deleted VM, or one of orphaned files."""
 
     id: str
     directories: dict[str, str]
@@ -27,9 +27,9 @@ class Folder(Stored):
     vm: Vm | None = None
     """Its displaced snapshots are the entries."""
     files: tuple[str, ...] = ()
-    """Where each orphaned file was in its pool."""
+    """The original path of each orphaned file in its pool."""
     displaced: Displaced | None = None
-    """Of the orphaned files."""
+    """Set only for orphaned files."""
 
 
 class Entry(Record):
@@ -52,13 +52,13 @@ class Entry(Record):
 
     @property
     def holder_id(self) -> str:
-        """What a task on this entry holds."""
+        """The id of the folder or VM that a task on this entry must hold."""
         holder = self.folder or self.vm
         assert holder is not None
         return holder.id
 
     def summary(self) -> JsonObject:
-        """As a task's result names it."""
+        """Return the entry as it appears in a task result."""
         return {
             "id": self.id,
             "kind": self.kind,
@@ -72,7 +72,7 @@ class Entry(Record):
         }
 
     def describe(self) -> str:
-        """As the log names it."""
+        """Return a one-line description of the entry for the log."""
         if self.vm is None:
             assert self.folder is not None
             content = ", ".join(self.folder.files)
@@ -100,7 +100,7 @@ def entries_of_folder(folder: Folder) -> list[Entry]:
 
 
 def disks_of(snapshot: Snapshot) -> list[Disk]:
-    """The disks whose content *snapshot* holds, each with the volume that holds it."""
+    """Return the disks saved in *snapshot*, each pointing to its snapshot volume."""
     disks = snapshot.hardware.disks if snapshot.hardware else ()
     return [
         disk.model_copy(update={"file": snapshot.disks[disk.id]})
@@ -110,7 +110,7 @@ def disks_of(snapshot: Snapshot) -> list[Disk]:
 
 
 def displaced_state(vm: Vm, entry_id: str, displaced: Displaced) -> Snapshot:
-    """The record that keeps the disks of *vm* as they are, once nothing writes to them any more."""
+    """Build the trash entry that preserves the current disks of *vm* once writes have stopped."""
     return Snapshot(
         id=entry_id,
         # Only an older node shows this name.
@@ -123,7 +123,7 @@ def displaced_state(vm: Vm, entry_id: str, displaced: Displaced) -> Snapshot:
 
 
 def displaced_disk(vm: Vm, disk: Disk, entry_id: str, displaced: Displaced) -> Snapshot:
-    """The same for one disk."""
+    """Build the trash entry that preserves one disk of *vm*."""
     alone = vm.model_copy(update={"disks": (disk,), "current": None})
     return displaced_state(alone, entry_id, displaced.model_copy(update={"scope": "disk"}))
 
@@ -133,7 +133,7 @@ def with_snapshot(vm: Vm, snapshot: Snapshot | None) -> Vm:
 
 
 def without_snapshot(vm: Vm, snapshot_id: str) -> Vm:
-    """*vm* without that snapshot, whose children become its parent's."""
+    """Return *vm* without the snapshot, whose children are reattached to its parent."""
     gone = next((one for one in vm.snapshots if one.id == snapshot_id), None)
     if gone is None:
         return vm

@@ -1,4 +1,4 @@
-"""Bringing a folder of the trash back: as a new VM, or as files at their old place."""
+"""Restores a trash folder: as a new VM, or as files at their original paths."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ class UndoRevival(UndoStep):
     KIND = "return_to_trash"
     folder: str
     id: str
-    """Of the new VM."""
+    """Id of the new VM."""
 
 
 class Revival:
@@ -49,7 +49,7 @@ class Revival:
         tasks.register_undo(UndoRevival, self._undo)
 
     async def check(self, entry: Entry, vm_id: str, name: str | None) -> Vm:
-        """The VM that *entry* would become. Raises VmError."""
+        """Check that *entry* can be restored as a new VM, and return that VM. Raises VmError."""
         assert entry.vm is not None
         assert entry.snapshot is not None
         # After a fail-over the original runs elsewhere, under its name and with its addresses.
@@ -61,7 +61,7 @@ class Revival:
         return vm
 
     async def as_vm(self, context: TaskContext, entry: Entry, vm_id: str, name: str | None) -> None:
-        """The folder's snapshots and other entries become the new VM's. Ends the task."""
+        """Restore a folder as a new VM, with its snapshots and other entries; commit the task."""
         folder = entry.folder
         assert folder is not None
         assert entry.snapshot is not None
@@ -73,7 +73,7 @@ class Revival:
             if not await trash.move(pool, folder.directories[pool.name], home):
                 raise VmConflictError(
                     f"cannot restore the trash entry {entry.id[:8]}",
-                    why=f"{folder.directories[pool.name]} is missing in the pool {pool.name}",
+                    why=f"{folder.directories[pool.name]} is missing from pool {pool.name}",
                     remedy=f"purge the entry: novacron trash purge {entry.id[:8]}",
                 )
             await trash.relink(pool, home)
@@ -95,7 +95,7 @@ class Revival:
                     await trash.remove(pool, folder.directories[pool.name])
 
     async def _save_last_state_files(self, vm: Vm) -> Vm:
-        """The entry for a VM's last state has no copies of its state files: it owns the originals."""
+        """Copy the state files for the entry of the VM's last state, which has only the originals."""
         snapshots = []
         for snapshot in vm.snapshots:
             if snapshot.displaced is not None and not snapshot.state_files:
@@ -115,13 +115,13 @@ class Revival:
             await trash.move(pool, volumes.directory_of(undo.id), folder.directories[pool.name])
 
     async def as_files(self, context: TaskContext, folder: Folder) -> None:
-        """Put orphaned files back where they were. Ends the task."""
+        """Move orphaned files back to their original paths and commit the task."""
         [pool] = await self._store.available(folder.directories)
         with trio.CancelScope(shield=True):
             for file in folder.files:
                 await trash.move(pool, f"{folder.directories[pool.name]}/{file}", file)
             await trash.remove(pool, folder.directories[pool.name])
-            # In one change: a task that is resumed without its entry would fail, though it has succeeded.
+            # One transaction: a task resumed without its entry would fail despite succeeding.
             await context.commit(
                 Remove(FOLDER_RECORD, folder.id),
                 result={"pool": pool.name, "files": list(folder.files)},
@@ -130,13 +130,13 @@ class Revival:
 
 
 def _as_new_vm(old: Vm, vm_id: str, name: str) -> Vm:
-    """*old* with an identity of its own, stopped, and without what would compete with the original."""
+    """Return a stopped copy of *old* with a new identity that cannot clash with the original."""
     every_hardware = [old, *(one.hardware for one in old.snapshots if one.hardware)]
     macs = {nic.id: new_mac() for hardware in every_hardware for nic in hardware.nics}
     changes = {
         "id": vm_id,
         "name": name,
-        # Its disks are provisioned: cloud-init must not run again over them.
+        # The disks are already provisioned: cloud-init must not run again.
         "instance_id": old.instance_id or old.id,
         "snapshots": tuple(_moved(one, vm_id, macs) for one in old.snapshots),
         "wanted": "stopped",

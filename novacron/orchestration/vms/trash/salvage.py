@@ -1,4 +1,4 @@
-"""The spec of a VM of which only files are left, as far as they tell."""
+"""Reconstructs a VM's spec from its leftover files, as far as possible."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ async def salvage(
     directories: Mapping[str, str],
     displaced: Displaced,
 ) -> Vm:
-    """A VM with one entry for the overlays that were written last, and one for each other branch."""
+    """Rebuild a VM record from its files, with a trash entry for each branch of overlays."""
     image_ids = {image.file: image.id for image in images}
     branches: list[tuple[float, Disk]] = []
     home, firmware = min(directories), "bios"

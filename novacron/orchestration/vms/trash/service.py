@@ -1,4 +1,4 @@
-"""Operations on the trash: list, restore, purge; and the expiry of its entries."""
+"""Operations on the trash: list, restore, purge and expiry."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ class RestoreEntryTask(TaskArguments):
     holder: str
     """Id of the VM or folder that had the entry when the task was submitted."""
     new_id: str
-    """For an entry that comes back as a new VM."""
+    """The id to use if the entry is restored as a new VM."""
     name: str | None = None
 
 
@@ -54,7 +54,7 @@ class PurgeEntryTask(TaskArguments):
     entry: str
     holder: str
     gone: tuple[tuple[str, str], ...] = ()
-    """Its volumes, which no record names any more when the task is resumed."""
+    """The entry's volumes; a resumed task can no longer find them in a record."""
 
 
 class Trash:
@@ -93,7 +93,7 @@ class Trash:
         return self._store.has(reference)
 
     async def list(self) -> JsonObject:
-        """Oldest first."""
+        """List the trash entries, oldest first."""
         return {"entries": [await self._view(entry) for entry in self._store.entries()]}
 
     async def _view(self, entry: Entry) -> JsonObject:
@@ -122,7 +122,7 @@ class Trash:
     # --- Restoring -------------------------------------------------------------------------------
 
     async def restore(self, request: RestoreTrashEntry, caller: str) -> Task:
-        """Raises VmError: there is no such entry, or it cannot come back now."""
+        """Queue a task that restores a trash entry. Raises VmError if that is not possible now."""
         entry = self._store.find(request.entry)
         arguments = RestoreEntryTask(
             entry=entry.id, holder=entry.holder_id, new_id=new_id(), name=request.name
@@ -135,9 +135,9 @@ class Trash:
             await self._disks.check_reattach(entry, request.name)
         elif request.name is not None:
             raise VmInvalidError(
-                f"cannot restore the trash entry {entry.id[:8]} under a name",
-                why="it comes back where it was; only a disk or a VM that is gone takes a name",
-                remedy="leave the name out",
+                f"cannot restore trash entry {entry.id[:8]} under a new name",
+                why="this entry is restored in place; only a removed disk or a deleted VM takes a name",
+                remedy="omit the name",
             )
         elif entry.vm is not None and entry.snapshot is not None:
             await self._restores.check(entry.vm, entry.snapshot)
@@ -162,16 +162,16 @@ class Trash:
         entry = self._store.find(entry_id)
         if entry.holder_id != holder_id:
             raise VmConflictError(
-                f"the trash entry {entry.id[:8]} has changed while this task waited",
-                why="an earlier task has deleted its VM, or restored it as a new one",
-                remedy="look at `novacron trash list`, and repeat the command",
+                f"trash entry {entry.id[:8]} changed while this task was queued",
+                why="an earlier task deleted the entry's VM, or restored it as a new VM",
+                remedy="check `novacron trash list`, then repeat the command",
             )
         return entry
 
     # --- Purging ---------------------------------------------------------------------------------
 
     async def purge(self, request: OfTrashEntry, caller: str) -> Task:
-        """Delete an entry for good. Raises VmNotFoundError."""
+        """Queue a task that permanently deletes a trash entry. Raises VmNotFoundError."""
         return await self._enqueue_purge(self._store.find(request.entry), caller)
 
     async def _enqueue_purge(self, entry: Entry, caller: str) -> Task:
@@ -185,7 +185,7 @@ class Trash:
         # A resumed task may have removed the record, and not yet the files.
         if context.task.attempts == 1 or self._store.has(arguments.entry):
             entry = self._held(arguments.entry, arguments.holder)
-            log.info("purging the %s", entry.describe())
+            log.info("purging %s", entry.describe())
         if (vm := self._inventory.machines.get(arguments.holder)) is not None:
             await self._snapshots.remove(context, vm, arguments.entry, arguments.gone)
             return
@@ -197,15 +197,15 @@ class Trash:
     # --- Expiry ----------------------------------------------------------------------------------
 
     async def run(self) -> None:
-        """Purge entries when their time is over."""
-        # If it is unreadable, each entry's time starts again: none is purged early.
+        """Periodically purge expired trash entries."""
+        # If it is unreadable, every countdown restarts, so nothing is purged early.
         stored, _ = await load_records(self._records, COUNTDOWN_RECORD, Countdown, "countdown")
         self._countdown = stored[0] if stored else Countdown()
         retention = self._store.retention_seconds
         interval = min(MAX_SWEEP_INTERVAL_SECONDS, max(MIN_SWEEP_INTERVAL_SECONDS, retention / 10))
         last_clock: float | None = None
         while True:
-            with contained("look for unrecorded directories in the trash"):
+            with contained("scan the trash for unrecorded directories"):
                 await self._store.adopt_unrecorded(self._may_be_shared)
             now, clock = trio.current_time(), time.time()
             entries, before = self._store.entries(), self._countdown
@@ -218,7 +218,7 @@ class Trash:
             self._counted_at, last_clock = now, clock
             self._retry_at = {id: at for id, at in self._retry_at.items() if at > now}
             if self._countdown != before:
-                with contained("save the trash's countdown"):
+                with contained("save the trash expiry countdown"):
                     body = self._countdown.model_dump_json()
                     await self._records.apply(Put(COUNTDOWN_RECORD, "node", None, body))
             for entry in entries:

@@ -1,4 +1,4 @@
-"""What is in this node's trash, and the way in for VMs that are gone and for orphaned files."""
+"""This node's trash records, and moving deleted VMs and orphaned files to the trash."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ class TrashStore:
         self.retention_seconds = retention_seconds
         self._folders: dict[str, Folder] = {}
         self.unreadable: list[UnreadableRecord] = []
-        """The directories and images that these name are kept."""
+        """The directories and images that these records mention are never deleted."""
         self._moving = trio.Lock()
         self.on_change: list[Callable[[str], None]] = []
         """Called with the id of each folder that is saved or removed."""
@@ -60,22 +60,22 @@ class TrashStore:
         )
         self._folders.update((folder.id, folder) for folder in folders)
 
-    # --- Looking ---------------------------------------------------------------------------------
+    # --- Queries ---------------------------------------------------------------------------------
 
     @property
     def folders(self) -> Mapping[str, Folder]:
         return self._folders
 
     def entries(self) -> list[Entry]:
-        """Oldest first."""
+        """Return all trash entries, oldest first."""
         found = [one for vm in self._inventory.machines.values() for one in entries_of_vm(vm)]
         found += [one for folder in self._folders.values() for one in entries_of_folder(folder)]
-        # Until the record of a VM that has moved to the trash is dropped, both have its entries.
+        # Until a trashed VM's record is dropped, both it and the folder list the same entries.
         unique = {entry.id: entry for entry in reversed(found)}
         return sorted(unique.values(), key=lambda entry: entry.created_at)
 
     def find(self, reference: str) -> Entry:
-        """Raises VmNotFoundError, VmInvalidError."""
+        """Look up a trash entry by id or id prefix. Raises VmNotFoundError, VmInvalidError."""
         known = {entry.id: entry for entry in self.entries()}
         return find(reference, known, lambda entry: "", "trash entry", "novacron trash list")
 
@@ -87,20 +87,20 @@ class TrashStore:
         return True
 
     def image_users(self, image: Image) -> list[str]:
-        """The entries of VMs that are gone which need *image*. A VM that exists answers for its own."""
+        """Return the trash entries of deleted VMs that use *image*."""
         return [
-            f"the trash entry {entry.id[:8]}"
+            f"trash entry {entry.id[:8]}"
             for folder in self._folders.values()
             if folder.vm is not None and image.id in images_of(folder.vm)
             for entry in entries_of_folder(folder)
-        ] + [f"the trash entry {one.name}" for one in self.unreadable if image.id in one.body]
+        ] + [f"trash entry {one.name}" for one in self.unreadable if image.id in one.body]
 
     def count_in(self, pool: str) -> int:
-        """How many entries take space in the pool with this name."""
+        """Return how many trash entries use space in *pool*."""
         return sum(pool in pools_of(entry) for entry in self.entries())
 
     async def any_written(self, disks: Iterable[Disk]) -> bool:
-        """Whether the top overlay of one of *disks*, which QEMU has closed, holds data."""
+        """Return whether the top overlay of any of *disks* holds data. QEMU must have closed them."""
         for disk in disks:
             overlay = await trash.read_overlay(self._pools.get(disk.pool), disk.file)
             if overlay is not None and overlay.written:
@@ -108,26 +108,25 @@ class TrashStore:
         return False
 
     async def in_place(self, vm: Vm) -> bool:
-        """Whether *vm* has its directory in each of its pools."""
+        """Return whether the directory of *vm* exists in each of its pools."""
         return all([await driver_for(self._pools, name).has_vm(vm.id) for name in pools_of_vm(vm)])
 
-    # --- Putting in ------------------------------------------------------------------------------
+    # --- Adding --- ------------------------------------------------------------------------------
 
     def mark(self, reason: DisplacedBy) -> Displaced:
-        """The mark of what is displaced now."""
+        """Return the reason and expiry time for an entry that goes to the trash now."""
         return Displaced(reason=reason, expires_at=time.time() + self.retention_seconds)
 
     async def keep_vm(self, vm: Vm, reason: DisplacedBy) -> list[Entry]:
-        """Move the files of *vm*, whose QEMU has ended, to the trash. Call it before the VM's record is
-        dropped. It needs no free space in a pool, and can be repeated after a crash.
+        """Move the files of the stopped *vm* to the trash; call before dropping its record.
 
-        Raises VmError: a pool of the VM is unavailable.
+        Needs no free space, and is safe to repeat. Raises VmError if a pool is unavailable.
         """
         state = displaced_state(vm, new_id(), self.mark(reason))
         return await self._keep(with_snapshot(vm, state), pools_of_vm(vm))
 
     async def keep_entries(self, vm: Vm) -> list[Entry]:
-        """Like :meth:`keep_vm` for a VM that is deleted: only its trash entries outlive it."""
+        """Move the trash entries of a VM that is being deleted to a folder that outlives it."""
         rest = vm
         for snapshot in vm.visible_snapshots():
             rest = without_snapshot(rest, snapshot.id)
@@ -141,7 +140,7 @@ class TrashStore:
         pools = await self.available(pool_names)
         folder_id, directories = new_id(), {}
         async with self._moving:
-            # Recorded last: a record that came first could claim the directory of a VM that has returned.
+            # Record last: an earlier record could claim the directory of a VM that has returned.
             with trio.CancelScope(shield=True):
                 for pool in pools:
                     target = trash.vm_directory(vm.id, folder_id)
@@ -159,10 +158,7 @@ class TrashStore:
         return entries
 
     async def keep_orphans(self, pool_name: str, paths: Sequence[str]) -> list[Entry]:
-        """Move files and VM directories that no record names to the trash. *paths* are relative to the pool.
-
-        Raises VmError: the pool is unavailable.
-        """
+        """Move orphaned *paths*, relative to the pool, to the trash. Raises VmError."""
         [pool] = await self.available([pool_name])
         entries, files = [], []
         async with self._moving:
@@ -189,16 +185,16 @@ class TrashStore:
         return entries
 
     async def adopt_unrecorded(self, may_be_shared: Callable[[Pool], Awaitable[bool]]) -> None:
-        """Record what an earlier release or a crash left in the trash of this node's own pools."""
+        """Create records for trash that an earlier release or a crash left in local pools."""
         own = []
         for pool in self._pools.all():
             try:
                 await self._pools.check(pool)
                 await trash.prepare(pool)
             except NovaCronError as exc:
-                log.debug("the trash of a pool is skipped: %s", exc)
+                log.debug("skipping the trash of an unusable pool: %s", exc)
                 continue
-            # In a shared pool it may be on another node's record.
+            # In a shared pool, another node may have the record.
             if not pool.shared and await self._unrecorded(pool) and not await may_be_shared(pool):
                 own.append(pool)
         async with self._moving:
@@ -216,7 +212,7 @@ class TrashStore:
                 if found.vm_name:
                     await self._adopt(found.vm_id, found.vm_name, directories, "fail-over")
                 elif found.vm_id not in self._inventory.machines:
-                    # With the VM on record, the interrupted move is repeated by whoever began it.
+                    # While the VM has a record, the operation that began the move will repeat it.
                     await self._adopt(found.vm_id, "", directories, "orphan")
 
     async def _unrecorded(self, pool: Pool) -> list[trash.Found]:
@@ -249,10 +245,10 @@ class TrashStore:
             self._folders[folder.id] = folder
             self._changed(folder.id)
 
-    # --- Taking out ------------------------------------------------------------------------------
+    # --- Removing - ------------------------------------------------------------------------------
 
     async def purge(self, folder: Folder, entry_id: str) -> None:
-        """Delete an entry of *folder* with the files that no other entry needs. Can be repeated."""
+        """Delete an entry of *folder* and the files that no other entry needs. Idempotent."""
         pools = await self.available(folder.directories)
         if folder.vm is not None and any(one.id != entry_id for one in entries_of_folder(folder)):
             rest = folder.model_copy(update={"vm": without_snapshot(folder.vm, entry_id)})
@@ -266,7 +262,7 @@ class TrashStore:
             self.forget(folder.id)
 
     def forget(self, folder_id: str) -> None:
-        """Call it once the folder's record is removed."""
+        """Drop a folder from memory after its record has been removed."""
         self._folders.pop(folder_id, None)
         self._changed(folder_id)
 
@@ -282,7 +278,7 @@ class TrashStore:
             await trash.prune(self._pools.get(name), directory, files, snapshots_dropped)
 
     async def available(self, names: Iterable[str]) -> list[Pool]:
-        """The pools with these names. Raises VmError: one of them is absent."""
+        """Return the named pools. Raises VmError if one is unavailable."""
         pools = [self._pools.get(name) for name in sorted(names)]
         for pool in pools:
             await self._pools.check(pool)
@@ -290,7 +286,7 @@ class TrashStore:
 
 
 def pools_of_vm(vm: Vm) -> set[str]:
-    """Names of the pools in which *vm* has a directory."""
+    """Return the names of the pools in which *vm* has a directory."""
     disks = writable_disks(vm)
     disks += [disk for snapshot in vm.snapshots for disk in disks_of(snapshot)]
     return {vm.pool, *(disk.pool for disk in disks)}
@@ -302,7 +298,7 @@ def pools_of(entry: Entry) -> set[str]:
 
 def announce(entry: Entry) -> None:
     log.warning(
-        "%s: `novacron trash restore %s` brings it back",
+        "created %s; restore it with `novacron trash restore %s`",
         entry.describe(),
         entry.id[:8],
         extra={"vm": entry.vm.name} if entry.vm else {},
