@@ -1,2 +1,1 @@
-"""Manages this node's virtual machines: durable tasks, and the agent that holds each
-machine to the state its operator wants."""
+"""Manages this node's VMs: durable tasks, and the agent that enforces their desired state."""

@@ -1,5 +1,7 @@
-"""The component that runs virtual machines and tasks. It has nothing to do until the node is READY: then
-it reads what is on record, takes over the machines that run, and starts those that should."""
+"""The component that runs VMs and tasks.
+
+Once the node is READY, it loads the records, adopts running VMs and starts those that should run.
+"""
 
 from __future__ import annotations
 
@@ -64,15 +66,13 @@ if TYPE_CHECKING:
 log = logging.getLogger("novacron.orchestration")
 
 AFTER_READY = 0.03
-"""Seconds before the imports begin. They hold the interpreter and cannot be cancelled, so they would
-delay the announcement of READY, and the end of a node that is told to stop at that moment."""
+"""Imports hold the GIL and cannot be cancelled, so they would delay announcing READY, or a stop."""
 
 AGAIN = 1.0
-"""Seconds between two looks at a disk that is full."""
 
 
 class Orchestration(Announcer, ObservableComponent):
-    """This node's virtual machines, images and tasks."""
+    """The component that manages this node's VMs, images and tasks."""
 
     name: ClassVar[str] = "orchestration"
     phase: ClassVar[Phase] = Phase.SERVICES
@@ -127,15 +127,14 @@ class Orchestration(Announcer, ObservableComponent):
         self._ready = trio.Event()
         self._opened = trio.Event()
         self._obstacle: DatabaseFullError | None = None
-        """Why the records cannot be read yet."""
 
     async def initialize(self, nursery: trio.Nursery) -> None:
-        """Returns at once: what machines are described and run with is imported after READY."""
+        """Start the background task and return at once; the VM code is imported after READY."""
         self._opened = trio.Event()
         nursery.start_soon(self._run)
 
     async def opened(self) -> None:
-        """Return once machines, images and tasks can be asked for: some milliseconds after READY.
+        """Wait until VMs, images and tasks can be queried, which is shortly after READY.
 
         Raises DatabaseFullError: the disk is so full that not even reading is possible.
         """
@@ -146,7 +145,7 @@ class Orchestration(Announcer, ObservableComponent):
                 await self._opened.wait()
 
     async def _run(self) -> None:
-        """Raises DatabaseError: the records of this host cannot be used."""
+        """Load the records after READY and run all background loops. Raises DatabaseError."""
         await self._ready.wait()
         await trio.sleep(AFTER_READY)
         if self._node.state is NodeState.STOPPING:
@@ -161,7 +160,7 @@ class Orchestration(Announcer, ObservableComponent):
         self.tasks, self.events = parts.tasks, parts.events
         self.usage, self.trash = parts.usage, parts.trash
         await self.failover.open()
-        with contained("remove what the doctor left behind"):
+        with contained("remove leftovers of the doctor's tests"):
             await self.doctor.remove_leftovers()
         async with trio.open_nursery() as nursery:
             problems = await parts.find(nursery)
@@ -181,18 +180,18 @@ class Orchestration(Announcer, ObservableComponent):
                 ("sample usage", parts.usage.run),
                 ("update the metrics of VMs and pools", parts.troubles.run),
                 ("clean up after exports", parts.exports.sweep),
-                ("expire the trash", parts.trash.run),
+                ("purge expired trash entries", parts.trash.run),
                 ("index images", parts.indexer.run),
                 ("retry postponed merges", parts.layers.retry_merges),
-                ("watch the other nodes", self.neighbours.run),
-                ("share the names of VMs", self._share_names),
-                ("follow renamed VMs", self._follow_renames),
+                ("monitor the other nodes", self.neighbours.run),
+                ("publish VM names to the cluster", self._share_names),
+                ("update references to renamed VMs", self._follow_renames),
                 ("exchange host reports", self._gossip),
                 ("rebalance VMs", rebalance),
             ):
                 nursery.start_soon(keep_running, doing, loop)
             with contained("probe QEMU"), contextlib.suppress(NovaCronError):
-                # Without QEMU the node is healthy; who wants a machine is told.
+                # A node without QEMU is healthy; VM requests report the error.
                 await parts.hypervisor.probe_host()
 
     async def _withdraw_when_usable(self, parts: Parts, pool: str, warning: str) -> None:
@@ -245,8 +244,10 @@ class Orchestration(Announcer, ObservableComponent):
         return environment.mode.name if environment is not None and environment.available else ""
 
     async def _open(self, parts: Parts) -> Sequence[str]:
-        """Read the records. A full disk is waited for: the machines run meanwhile, and a node that gives up
-        leaves nobody to free space with."""
+        """Load the records, retrying while the disk is full.
+
+        VMs keep running meanwhile, and a node that exited could not help to free space.
+        """
         from novacron.database.store import DatabaseFullError
 
         while True:
@@ -254,28 +255,32 @@ class Orchestration(Announcer, ObservableComponent):
                 notices = await parts.open()
             except DatabaseFullError as exc:
                 if self._obstacle is None:
-                    log.error("virtual machines wait for space on the disk: %s", exc)
+                    log.error("VM management is suspended until the disk has free space: %s", exc)
                 self._obstacle = exc
                 await trio.sleep(AGAIN)
             else:
                 if self._obstacle is not None:
-                    log.info("there is space on the disk again: virtual machines are managed")
+                    log.info("the disk has free space again; VM management resumed")
                 self._obstacle = None
                 return notices
 
     async def announce(self) -> None:
-        """The node is READY: what is done now delays no boot, and no boot that fails at once has started a
-        machine. Machines need nothing but this host: they do not wait for a server that others share."""
+        """Start VM management now that the node is READY, so that it cannot delay the boot.
+
+        A boot that fails early thus starts no VM. VMs wait for no shared server.
+        """
         self._ready.set()
 
     async def drain(self) -> None:
-        """Extend the lease of the fail-over VMs now. The network drains next, and a node that is no voter
-        reaches the shared state only through its sessions."""
+        """Extend the lease of the fail-over VMs before the network drains.
+
+        A non-voter reaches the cluster state only through its network sessions.
+        """
         if self._parts is not None:
             await self.failover.leave()
 
     async def shutdown(self) -> None:
-        """Machines run on: the next run of the node finds them."""
+        """Stop the component. VMs keep running, and the node adopts them at its next start."""
         if self._parts is not None:
             # A restart of this component, or a failed boot, has no drain.
             await self.failover.leave()
@@ -286,9 +291,7 @@ class Orchestration(Announcer, ObservableComponent):
         if self._obstacle is not None:
             return Health(HealthState.DEGRADED, f"{self._obstacle.what}: {self._obstacle.why}")
         if not self._opened.is_set():
-            return Health(
-                HealthState.HEALTHY, "virtual machines are looked for once the node is READY"
-            )
+            return Health(HealthState.HEALTHY, "VMs are loaded once the node is READY")
         assert self._parts is not None
         pools = self._parts.pools
         if absent := pools.absent(pool.name for pool in pools.all()):
@@ -298,7 +301,7 @@ class Orchestration(Announcer, ObservableComponent):
     def statistics(self) -> Mapping[str, Any]:
         return {} if self._parts is None else self._parts.statistics()
 
-    # --- What the node as a whole offers ----------------------------------------------------------
+    # --- Node-wide operations ---------- ----------------------------------------------------------
 
     @property
     def agent(self) -> Agent:
@@ -306,7 +309,7 @@ class Orchestration(Announcer, ObservableComponent):
         return self._parts.agent
 
     def overview(self) -> JsonObject | None:
-        """How many machines there are in each state, and what they run on; None until it is known."""
+        """Return VM counts by state and the accelerator in use, or None before VMs are loaded."""
         if self._parts is None or not self._opened.is_set():
             return None
         accelerator = self._parts.hypervisor.accelerator
@@ -315,19 +318,19 @@ class Orchestration(Announcer, ObservableComponent):
             **{state: states[state] for state in ("running", "stopped")},
             **states,
             "accelerator": accelerator.name if accelerator else None,
-            "accelerator_why": accelerator.why if accelerator else "no machine was started yet",
+            "accelerator_why": accelerator.why if accelerator else "no VM has been started yet",
             **self.failover.limits(),
         }
 
     async def pools(self) -> JsonObject:
-        """Where images and disks lie, and how much room there is."""
+        """Return the storage pools with their capacity and the nodes that use them."""
         assert self._parts is not None
         views = await self.pool_service.views()
         nodes_of = self.cluster_images.pool_nodes
         return {"pools": [view | {"nodes": nodes_of(view["id"])} for view in views]}
 
     async def capacity(self) -> JsonObject:
-        """This host's capacity, the part that machines use, and its QEMU."""
+        """Return this host's total and committed capacity, and its QEMU version."""
         assert self._parts is not None
         parts = self._parts
         found = parts.admission.view(parts.power.running())
@@ -352,14 +355,14 @@ class Orchestration(Announcer, ObservableComponent):
         return self._parts.migration
 
     async def cordon(self, reason: str, until: float | None = None) -> JsonObject:
-        """Keep new machines away, if need be *until* a time in seconds since the epoch."""
+        """Stop accepting new VMs, optionally *until* a time in seconds since the epoch."""
         assert self._parts is not None
         await self._parts.admission.cordon(reason, until)
         self.events.publish("node", "", "", cordoned=True, reason=reason)
         return await self.capacity()
 
     async def uncordon(self) -> JsonObject:
-        """Take new machines again."""
+        """Accept new VMs again."""
         assert self._parts is not None
         await self._parts.admission.uncordon()
         self.events.publish("node", "", "", cordoned=False, reason="")

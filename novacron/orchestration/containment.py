@@ -1,4 +1,4 @@
-"""Keeps the failure of one VM, pool or image from ending the work on all others."""
+"""Error isolation: a failure on one VM, pool or image must not stop work on the others."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ LONGEST_DELAY_SECONDS = 60.0
 
 
 class contained:
-    """Log an exception of the block as "cannot *doing*", and continue after the block."""
+    """Log an exception in the block as "cannot *action*", and continue after the block."""
 
     def __init__(self, doing: str, vm: str = "") -> None:
         self._doing = doing
@@ -34,7 +34,7 @@ class contained:
 
 
 async def keep_running(doing: str, loop: Callable[[], Awaitable[object]]) -> None:
-    """Run *loop* until it returns. After an exception it is run again, with a growing delay."""
+    """Run *loop* until it returns, restarting it with back-off after an exception."""
     delay_seconds = FIRST_DELAY_SECONDS
     while True:
         with contained(doing):

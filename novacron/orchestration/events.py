@@ -1,4 +1,4 @@
-"""The numbered feed of changes on this node: whoever knows a number can ask for what came after it."""
+"""The numbered feed of events on this node; a reader asks for the events after a number."""
 
 from __future__ import annotations
 
@@ -14,7 +14,6 @@ from novacron.component import JsonObject
 from novacron.record import Record
 
 KEPT = 2048
-"""Events that a late reader can still get; past it it is told that some are lost."""
 
 
 class Event(Record):
@@ -29,8 +28,7 @@ class Event(Record):
 
 
 class Events:
-    """A bounded feed. Numbers begin at the time of the node's start, so that they never repeat: a
-    reader from before a restart learns that it lost some."""
+    """A bounded event feed. Numbering starts from the clock, so readers can detect a restart."""
 
     def __init__(self) -> None:
         self._kept: deque[Event] = deque(maxlen=KEPT)
@@ -39,7 +37,7 @@ class Events:
 
     @property
     def number(self) -> int:
-        """The number of the next event: as long as it is the same, nothing has changed."""
+        """The number of the next event; it changes whenever anything is published."""
         return self._next
 
     def publish(self, kind: str, subject: str, name: str, **data: Any) -> None:
@@ -55,8 +53,11 @@ class Events:
         kind: str | None = None,
         name: str | None = None,
     ) -> JsonObject:
-        """Events past the number *after*; None: only what is yet to come; 0: all of this run. Waits up to
-        *wait* seconds for the first, unless the reader has missed some."""
+        """Return the events after number *after*, waiting up to *wait* seconds for the first.
+
+        None means only future events, and 0 all since the node started. Does not wait if any were
+        lost.
+        """
         position = self._next - 1 if after is None else after
         with trio.move_on_after(wait):
             while not (self.since(position, kind, name) or self.missed(position)):
@@ -68,31 +69,26 @@ class Events:
         }
 
     async def wait_past(self, position: int) -> None:
-        """Return once there is an event past the number *position*."""
+        """Wait until there is an event after number *position*."""
         while self._next - 1 <= position:
             await self._changed.wait()
 
     def lost(self, position: int) -> bool:
-        """Whether some that came after *position* are gone, or it is no number of this run."""
+        """Return whether events after *position* were dropped, or it is from another run."""
         return not 0 <= self._next - 1 - position <= len(self._kept)
 
     def missed(self, after: int) -> bool:
-        """As :meth:`lost`, for a client of the API: its 0 means the start of this run."""
+        """Return whether an API client has missed events; 0 means the start of this run."""
         return self.lost(after or self._first - 1)
 
     def subjects_since(self, position: int, kind: str) -> set[str] | None:
-        """The ids of what has changed past *position*; None: some events are lost."""
+        """Return the ids of what changed after *position*, or None if events were lost."""
         if self.lost(position):
             return None
         return {event.subject for event in self.since(position, kind, None)}
 
     def since(self, position: int, kind: str | None, name: str | None) -> list[Event]:
-        """Those past *position*, oldest first.
-
-        Args:
-          kind: Only of these, with commas between.
-          name: Only about what has this name or id.
-        """
+        """Return the events after *position*, filtered by comma-separated kinds and name or id."""
         newest = islice(reversed(self._kept), max(0, self._next - 1 - position))
         return [
             event

@@ -1,4 +1,4 @@
-"""The parts of orchestration, put together. Imported when the component starts, not before."""
+"""Constructs and wires the orchestration services. Imported only when the component starts."""
 
 from __future__ import annotations
 
@@ -269,10 +269,7 @@ class Parts:
         self.power.publish_state(guest)
 
     async def open(self) -> Sequence[str]:
-        """Read what is on record; sentences that the operator must see.
-
-        Raises DatabaseError: the records cannot be used.
-        """
+        """Load all stored records and return warnings for the operator. Raises DatabaseError."""
         notices = await self.records.open()
         await self.inventory.open()
         await self.trash_store.open()
@@ -293,13 +290,15 @@ class Parts:
         return [*notices, *(record.notice for record in unreadable)]
 
     async def find(self, nursery: trio.Nursery) -> Sequence[NovaCronError]:
-        """Take over the machines that run, and look at the pools. Returns what is wrong with these."""
+        """Adopt running VMs and start monitoring the pools. Return the pools' problems."""
         await self.power.find(nursery)
         with contained("restore the history of migrated VMs"):
             await self.history.restore()
         problems = await self.pools.prepare()
         nursery.start_soon(
-            keep_running, "watch the pools", partial(self.pools.monitor, self._pool_changed)
+            keep_running,
+            "monitor the storage pools",
+            partial(self.pools.monitor, self._pool_changed),
         )
         return problems
 

@@ -13,8 +13,7 @@ from novacron.vm.errors import VmUnavailableError
 
 
 class PeerMessage(BaseModel):
-    """A request or a response. Nodes of two releases talk to each other: unknown fields are ignored, and a
-    field that is added has a default."""
+    """A peer request or response. Unknown fields are ignored, and new ones need a default."""
 
     model_config = ConfigDict(extra="ignore", frozen=True, defer_build=True, populate_by_name=True)
 
@@ -45,7 +44,7 @@ class PeerCall(Generic[Request, Response]):
     async def call(
         self, peers: Peers, node: str, request: Request, *, timeout_seconds: float = WITHIN
     ) -> Response:
-        """Call the node with this id.
+        """Call this method on the node with id *node* and return its response.
 
         Raises:
           NetworkError: no response in time. The request may have been carried out.
@@ -56,7 +55,7 @@ class PeerCall(Generic[Request, Response]):
         return self._decode(self._response, body, "response")
 
     def serve(self, peers: Peers, handler: Callable[[str, Request], Awaitable[Response]]) -> None:
-        """*handler* gets the id of the calling node and its request."""
+        """Register *handler*, which gets the calling node's id and its request."""
 
         async def serve_body(node: str, body: JsonObject) -> JsonObject:
             return self._encode(await handler(node, self._decode(self._request, body, "request")))

@@ -1,4 +1,4 @@
-"""Messages between nodes, as JSON: compressed where they are long."""
+"""Encoding of messages between nodes: JSON, compressed when long."""
 
 from __future__ import annotations
 
@@ -10,11 +10,10 @@ from novacron.errors import NetworkError, RemoteProtocolError
 from novacron.network.fragments import MOST
 
 SMALL: Final = 4096
-"""Bytes up to which nothing is compressed."""
 
 
 class MessageInvalidError(NetworkError, RemoteProtocolError):
-    """Another node says what cannot be read."""
+    """A message from another node cannot be decoded."""
 
     code = "network.message"
 
@@ -25,14 +24,16 @@ def encode(content: Any) -> bytes:
 
 
 def decode(message: bytes) -> Any:
-    """The inverse of :func:`encode`; also accepts a plain JSON object. Raises MessageInvalidError."""
+    """Decode a compressed or plain JSON message from a peer. Raises MessageInvalidError."""
     try:
         if message[:1] == b"{":
             return json.loads(message)
         opened = zlib.decompressobj()
         text = opened.decompress(message, MOST)
         if not opened.eof:
-            raise ValueError(f"it is not whole, or has more than {MOST} bytes")
+            raise ValueError(f"the message is truncated or larger than {MOST} bytes")
         return json.loads(text)
     except (zlib.error, ValueError, RecursionError) as exc:
-        raise MessageInvalidError("a message of another node cannot be read", why=str(exc)) from exc
+        raise MessageInvalidError(
+            "cannot decode a message from another node", why=str(exc)
+        ) from exc

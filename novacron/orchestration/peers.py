@@ -25,29 +25,27 @@ from novacron.units import MIB
 from novacron.vm import errors
 from novacron.vm.errors import VmError, VmNotFoundError, VmUnavailableError
 
-NO_DWCP = "its component dwcp does not serve"
+NO_DWCP = "the dwcp component is not running"
 
 WINDOW = 32 * MIB
-"""Bytes on their way in one stream: it is in order, and a packet that was lost holds up what follows."""
+"""Bytes in flight per stream. Streams are ordered, so a lost packet delays all that follows."""
 WITHIN = 90.0
-"""Seconds for an answer: the other node may have to start a QEMU on a busy host."""
+"""The peer may have to start a QEMU on a busy host before it responds."""
 REST: Final = "peers.rest"
-"""Asks for what follows the beginning of a long message."""
+"""The method that fetches the remaining fragments of a long message."""
 LONG: Final = frozenset({"host.read", "vm.obstacles", "operation.call", "operation.stream"})
-"""Methods whose messages are compressed wherever that helps. Release 0.1.0 knows none of them, and reads
-nothing compressed."""
+"""Only methods unknown to release 0.1.0, which cannot read compressed messages."""
 UNANSWERED: Final = 2.5
-"""Ping intervals without a word after which a node is not seen any more."""
+"""Ping intervals of silence after which a peer counts as disconnected."""
 KINDS = {
     kind.code: kind
     for kind in vars(errors).values()
     if isinstance(kind, type) and issubclass(kind, VmError)
 }
-"""Errors that come as they were, by their codes."""
 
 
 class UnknownRequestError(VmUnavailableError):
-    """The other node has no such request: its release is older, or it is just starting."""
+    """The peer does not support the request: its release is older, or it is still starting."""
 
 
 class Node(Record):
@@ -56,36 +54,36 @@ class Node(Record):
 
 
 Answer = Callable[[str, JsonObject], Awaitable[JsonObject]]
-"""Serves a request of the node with that id."""
+"""Handles a request, given the calling node's id."""
 
 
 class Peers(Protocol):
-    """Errors of the other node are raised here as its own would be."""
+    """Requests and streams to other nodes. A peer's errors are raised here as if local."""
 
     @property
     def pba(self) -> Pba | None:
-        """The service that predicts and shares the links; None where nothing does."""
+        """The service that predicts and allocates link bandwidth, if it is running."""
         ...
 
     async def find(self, reference: str) -> Node:
-        """Raises NetworkError or VmNotFoundError: there is no such node, or it cannot be reached."""
+        """Resolve a node by name, id or address. Raises NetworkError or VmNotFoundError."""
         ...
 
     def all(self) -> list[Node]:
-        """The other nodes that are known."""
+        """Return all other known nodes."""
         ...
 
     def sees(self) -> dict[str, float | None]:
-        """Ids of the nodes that this one has a session with, and the seconds there and back."""
+        """Return the round-trip time in seconds to each connected peer, by node id."""
         ...
 
     async def ask(
         self, node: str, method: str, body: JsonObject, *, within: float = WITHIN
     ) -> JsonObject:
-        """Raises:
-        NetworkError: no answer *within* so many seconds. It may have been done.
-        UnknownRequestError: the other node knows no such request.
-        VmError: the other node refused.
+        """Send a request to a peer and return its response.
+
+        Raises NetworkError on timeout (the request may have been carried out), UnknownRequestError
+        if the peer lacks the method, and VmError if it refused.
         """
         ...
 
@@ -116,11 +114,11 @@ class NodePeers:
         except NetworkError as exc:
             if ":" in reference or any(reference in (one.name, one.id) for one in self.all()):
                 raise
-            # A name that nobody has was taken for that of a host.
+            # An unknown node name was tried as a host name.
             raise VmNotFoundError(
-                f"there is no node {reference}",
-                why=f"no node that is known here has this name, and {exc.what}",
-                remedy="`novacron nodes` lists them; one that is not there can be named by its address",
+                f"node {reference} not found",
+                why=f"no known node has this name, and {exc.what}",
+                remedy="list the nodes with `novacron nodes`, or specify an unlisted node by its address",
             ) from exc
         names = {node["node_id"]: node["name"] for node in self._network.nodes()}
         return Node(session.node_id, names.get(session.node_id) or session.node_id[:8])
@@ -134,9 +132,9 @@ class NodePeers:
         except RequestFailedError as exc:
             if exc.status == STATUS_UNKNOWN_METHOD:
                 raise UnknownRequestError(
-                    "the other node takes no virtual machines",
-                    why="its release is older, or it is just starting",
-                    remedy="upgrade it, or try again in a moment",
+                    "the peer does not support this VM request",
+                    why="the peer runs an older release, or is still starting",
+                    remedy="upgrade the peer, or retry in a moment",
                 ) from exc
             raise
         return raised(peer_messages.decode(await self._fragments.whole(session, said, within)))
@@ -153,7 +151,7 @@ class NodePeers:
             said = await answered(handler, session.node_id, asked)
             return self._packed(session, method, said)
 
-        # The component may be started again in one run of the node.
+        # The component may be restarted while the node runs.
         self._network.remove_handler(method)
         self._network.register_handler(method, serve)
 
@@ -162,7 +160,7 @@ class NodePeers:
         return {
             session.node_id: session.machine.link.round_trip.smoothed
             for session in self._network.sessions()
-            # A host that lost its power ends no session.
+            # A host that lost power does not close its sessions.
             if session.machine.silent_for(now) < UNANSWERED * session.machine.local.ping_interval
         }
 
@@ -191,22 +189,21 @@ class NodePeers:
 
     @property
     def _transfers(self) -> Transfers:
-        """Raises NovaCronError: nothing can be moved now."""
+        """The transfer service. Raises NovaCronError if it is unavailable."""
         if self._dwcp is None:
-            raise VmUnavailableError("this node opens no streams to others", why=NO_DWCP)
+            raise VmUnavailableError("cannot open streams to other nodes", why=NO_DWCP)
         return self._dwcp.transfers
 
 
 def short_window(round_trip: float | None) -> int:
-    """A window for a guest's memory. The guest stands still until all that is on its way has arrived, so
-    this is no more than 20 Gbit/s need."""
+    """Return the stream window for migrating RAM: just enough for 20 Gbit/s, to limit downtime."""
     if round_trip is None:
         return WINDOW
     return min(WINDOW, max(4, round(round_trip * 2.5e9 / MIB)) * MIB)
 
 
 async def answered(handler: Answer, node: str, body: JsonObject) -> JsonObject:
-    """The answer or the error of *handler*, packed for :func:`raised` at the other end."""
+    """Call *handler* and wrap its response or error for :func:`unwrap_response` on the peer."""
     try:
         return {"answer": await handler(node, body)}
     except NovaCronError as exc:
@@ -218,7 +215,7 @@ def told(exc: NovaCronError) -> JsonObject:
 
 
 def raised(said: JsonObject) -> JsonObject:
-    """The answer in *said*. Raises the VmError in it."""
+    """Return the result in a peer's response, or raise the VmError that it carries."""
     if "error" in said:
         error = said["error"]
         kind = KINDS.get(error["code"], VmError)

@@ -1,9 +1,9 @@
-"""A durable queue of what takes longer than a call, or must not be left half done.
+"""A durable queue for operations that outlast a request or must not be left half done.
 
-A task is run at least once. Before a step has an effect that outlives the process, it notes how to
-undo it; the notes are dropped in the same change that keeps the task's result. So a task that failed,
-was cancelled or was cut off by a crash leaves nothing behind, and can be tried again from its start.
-A rollback that fails shows on its VM, and is retried before that VM's next task.
+A task runs at least once. Before each lasting effect it records an undo step; the steps are dropped
+in the transaction that stores its result. A failed, cancelled or interrupted task is rolled back
+and can be retried from the start. A failed rollback is shown on its VM and retried before that VM's
+next task.
 """
 
 from __future__ import annotations
@@ -37,14 +37,13 @@ log = logging.getLogger("novacron.tasks")
 
 ENDED = frozenset({"done", "failed", "cancelled"})
 PROGRESS_INTERVAL = 0.2
-"""Seconds between two versions of a task that only got further."""
 ROLLBACK_RETRY_SECONDS = 5.0
 RETRY_DELAY = 2.0
-"""Seconds before the second attempt; doubled each time."""
+"""The delay before the second attempt; doubles each time."""
 
 
 class TaskContext:
-    """One attempt, as its handler sees it."""
+    """A handler's interface to one attempt of a task."""
 
     def __init__(self, tasks: Tasks, entry: Entry) -> None:
         self._tasks = tasks
@@ -56,7 +55,7 @@ class TaskContext:
 
     @property
     def cancelled(self) -> bool:
-        """Whether somebody asked for its end, as opposed to the node's."""
+        """Whether the task was cancelled on request, rather than by the node stopping."""
         return self._entry.cancel_requested
 
     def progress(
@@ -67,20 +66,19 @@ class TaskContext:
         unit: str = "",
         speed: Speed | None = None,
     ) -> None:
-        """Show how far it is. Cheap: call it as often as you like. *speed*: where the caller knows it better
-        than its steps tell."""
+        """Report the task's progress; cheap to call often. *speed* overrides the estimate."""
         if speed is None:
             speed = self._entry.pace.look(trio.current_time(), text, done, total)
         self._tasks._advance(self._entry, Progress(done, total, unit, text, *speed))
 
     async def record_undo(self, step: UndoStep, *changes: Change) -> None:
-        """Store how to roll back an effect before it is made, in one transaction with *changes*."""
+        """Store an undo step before causing its effect, in one transaction with *changes*."""
         stored = Undo(kind=step.KIND, arguments=step.model_dump(mode="json"))
         task = self.task.model_copy(update={"undo": (*self.task.undo, stored)})
         await self._tasks._save(self._entry, task, changes)
 
     async def commit(self, *changes: Change, result: Mapping[str, Any] | None = None) -> None:
-        """Make *changes* to the host's records and end the task, in one. What it noted to undo stays."""
+        """Atomically apply *changes*, mark the task done and discard its undo steps."""
         await self._tasks._finish(self._entry, "done", changes, result=result or {})
 
 
@@ -92,7 +90,7 @@ BeforeTask = Callable[[Task], Awaitable[None]]
 
 
 class Tasks:
-    """All tasks of this node."""
+    """This node's durable task queue."""
 
     def __init__(
         self, records: HostRecords, events: Events, settings: OrchestrationSettings
@@ -102,7 +100,7 @@ class Tasks:
         self._settings = settings
         self._entries: dict[str, Entry] = {}
         self._unfinished: dict[str, Entry] = {}
-        """Those that wait, run or owe a rollback, oldest first. The others are only history."""
+        """Tasks that are waiting, running or pending rollback, oldest first."""
         self._handlers: dict[str, Handler] = {}
         self._rollbacks = Rollbacks(self._save)
         self._held: set[str] = set()
@@ -121,11 +119,11 @@ class Tasks:
         idle: bool = False,
         despite_rollback: bool = False,
     ) -> None:
-        """Run tasks of *kind* with *handler*, which ends with :meth:`TaskContext.commit`.
+        """Register *handler* for tasks of *kind*; it must end with :meth:`TaskContext.commit`.
 
         Args:
-          idle: It only waits for other tasks, and counts against no limit.
-          despite_rollback: It runs even if an earlier task's rollback fails again, as a stop must.
+          idle: The task only waits for other tasks, and counts against no limit.
+          despite_rollback: The task runs even if an earlier rollback fails again, as a stop must.
         """
 
         async def run(context: TaskContext) -> None:
@@ -144,11 +142,11 @@ class Tasks:
         *,
         safe_later: bool = False,
     ) -> None:
-        """Roll back steps of *kind* with *handler*. It may be called twice, without the effect having been
-        made, and long after its task: it checks that the VM is still as the task left it.
+        """Register *handler* to roll back undo steps of *kind*.
 
-        *safe_later*: that check also works for a step that release ca96932b stored, which reused file
-        names. Other steps of that release's ended tasks are dropped.
+        It may be called twice, before the effect happened or long after the task, so it must check
+        that the VM is unchanged. *safe_later*: that check also holds for steps stored by release
+        ca96932b, which reused file names; other steps of that release's finished tasks are dropped.
         """
 
         async def run(**arguments: Any) -> Trashed:
@@ -168,10 +166,7 @@ class Tasks:
         overtakes: bool = False,
         deadline_seconds: float | None = None,
     ) -> Task:
-        """Store a new task, and start it once no earlier one holds what it needs. See :class:`Task`.
-
-        Raises DatabaseError: it cannot be stored, and will not run.
-        """
+        """Store a new task and start it once its resources are free. Raises DatabaseError."""
         task = Task(
             kind=arguments.KIND,
             subject=subject,
@@ -194,24 +189,24 @@ class Tasks:
         return task
 
     def active(self, id: str) -> Sequence[Task]:
-        """The waiting and running tasks that hold the VM or image *id*, oldest first."""
+        """Return the waiting and running tasks that hold the VM or image *id*, oldest first."""
         return [task for task in self.unfinished() if task.state not in ENDED and id in task.holds]
 
     def holds(self, task_id: str) -> Sequence[str]:
-        """The ids of what that task works or worked on."""
+        """Return the ids of the resources that a task holds or held."""
         return self._entries[task_id].task.holds if task_id in self._entries else ()
 
     def unfinished(self) -> Sequence[Task]:
-        """The tasks that wait, run, or are not rolled back yet."""
+        """Return the tasks that are waiting, running or pending rollback."""
         return [entry.task for entry in self._unfinished.values()]
 
     def pending_rollback(self, id: str) -> Task | None:
-        """The ended task that held the VM or image *id* and is not rolled back yet."""
+        """Return the task whose rollback is still pending on the VM or image *id*, if any."""
         tasks = self.unfinished()
         return next((task for task in tasks if task.rollback_error and id in task.holds), None)
 
     async def open(self) -> None:
-        """Read the tasks of earlier runs. Those that were cut off are taken back in :meth:`run`."""
+        """Load the stored tasks. :meth:`run` rolls back those that were interrupted."""
         tasks, self.unreadable = await load_records(self._records, "task", Task, "task")
         for task in sorted(tasks, key=lambda task: task.created_at):
             entry = self._entries[task.id] = Entry.restored(task)
@@ -219,9 +214,9 @@ class Tasks:
                 self._unfinished[task.id] = entry
 
     async def rewrite(self, kind: str, change: Callable[[Task], Task]) -> bool:
-        """Replace the stored tasks of *kind* by *change*, before :meth:`run`. Whether any changed.
+        """Apply *change* to the stored tasks of *kind*, and return whether any changed.
 
-        Raises DatabaseError: they are changed in memory only.
+        Call before :meth:`run`. After a DatabaseError they are changed only in memory.
         """
         changes = []
         for entry in self._entries.values():
@@ -238,7 +233,7 @@ class Tasks:
         before: BeforeTask | None = None,
         undo: BeforeTask | None = None,
     ) -> None:
-        """Roll back what was interrupted, then start the waiting tasks. *undo* precedes each undo step."""
+        """Roll back interrupted tasks, then start waiting ones. *undo* precedes each undo step."""
         self._before, self._rollbacks.before_step = before, undo
         for entry in list(self._entries.values()):
             if entry.task.state in ENDED:
@@ -251,9 +246,9 @@ class Tasks:
                     continue
                 error = {
                     "what": f"{task.kind} of {task.subject} was interrupted",
-                    "why": "the node stopped while it ran; "
-                    + ("its rollback is pending" if task.undo else "it was rolled back"),
-                    "remedy": "start it again",
+                    "why": "the node stopped while the task was running; "
+                    + ("the rollback is pending" if task.undo else "the task was rolled back"),
+                    "remedy": "run the operation again",
                     "code": "task.cut_off",
                 }
                 await self._finish(entry, "failed", (), error=error)
@@ -262,14 +257,13 @@ class Tasks:
         self._start_waiting()
 
     def close(self) -> None:
-        """Start nothing any more; what runs is cancelled with its nursery and taken back by the next
-        run of the node."""
+        """Stop starting tasks. Running ones are rolled back when the node next starts."""
         self._nursery = None
 
-    # --- Asking ----------------------------------------------------------------------------------
+    # --- Queries---------------------------------------------------------------------------------
 
     def list(self, state: str = "all") -> Sequence[JsonObject]:
-        """Newest first."""
+        """List tasks, newest first."""
         return [
             entry.view()
             for entry in reversed(self._entries.values())
@@ -277,11 +271,11 @@ class Tasks:
         ]
 
     def view(self, reference: str) -> JsonObject:
-        """Raises VmNotFoundError."""
+        """Return a task as JSON. Raises VmNotFoundError."""
         return self._find(reference).view()
 
     async def watch(self, reference: str, version: int = 0, wait: float = 0.0) -> JsonObject:
-        """The task once its version is above *version*, or as it is after *wait* seconds."""
+        """Return the task once its version exceeds *version*, or after *wait_seconds*."""
         entry = self._find(reference)
         with trio.move_on_after(wait):
             while entry.version <= version and entry.task.state not in ENDED:
@@ -289,18 +283,16 @@ class Tasks:
         return entry.view()
 
     async def ended(self, id: str) -> Task:
-        """The task, once it has ended."""
+        """Wait until a task has ended, and return it."""
         entry = self._entries[id]
         while entry.task.state not in ENDED:
             await entry.changed.wait()
         return entry.task
 
     async def cancel(self, reference: str) -> JsonObject:
-        """End a task and roll it back; returns once that is done. Of an ended task, abandon the rollback
-        that keeps failing.
+        """Cancel a task and wait for its rollback, or abandon an ended task's failing rollback.
 
-        Raises:
-          VmConflictError: it has ended already.
+        Raises VmConflictError: the task has already ended.
         """
         entry = self._find(reference)
         if entry.task.state in ENDED and entry.task.rollback_error:
@@ -308,7 +300,8 @@ class Tasks:
             return entry.view()
         if entry.task.state in ENDED:
             raise VmConflictError(
-                f"cannot cancel task {entry.task.id[:8]}", why=f"it is {entry.task.state} already"
+                f"cannot cancel task {entry.task.id[:8]}",
+                why=f"the task's state is already {entry.task.state}",
             )
         entry.cancel_requested = True
         if entry.scope is not None:
@@ -317,12 +310,12 @@ class Tasks:
         else:
             with trio.CancelScope(shield=True):
                 await self._finish(entry, "cancelled", ())
-            # It may have kept later tasks from resources that it was waiting for.
+            # It may have blocked later tasks from the resources that it was waiting for.
             self._start_waiting()
         return entry.view()
 
     def busy(self, id: str) -> str:
-        """The kind of task that works on the machine or image *id*, or an empty text."""
+        """Return the kind of the task that holds the VM or image *id*, or an empty string."""
         return next(
             (
                 entry.task.kind
@@ -334,8 +327,7 @@ class Tasks:
         )
 
     def all_busy(self) -> dict[str, str]:
-        """The kinds of the running tasks, by the id of their subject: the first that a task holds. It
-        only needs the others to stay as they are."""
+        """Return the kinds of the active tasks, by the id of the first resource that each holds."""
         return {
             id: entry.task.kind
             for entry in self._unfinished.values()
@@ -348,7 +340,7 @@ class Tasks:
     def _start_waiting(self) -> None:
         if self._nursery is None:
             return
-        # In the order they came; one that has to wait keeps later ones from what it needs.
+        # First in, first out: a waiting task blocks later ones from the resources it needs.
         needed = set(self._held)
         for entry in list(self._unfinished.values()):
             task = entry.task
@@ -373,14 +365,14 @@ class Tasks:
             while entry.task.state not in ENDED:
                 await self._attempt(entry)
         except DatabaseError as exc:
-            # The records cannot be written: the next run of the node takes it back.
-            log.error("task %s cannot be kept: %s", entry.task.id, exc)
+            # The records cannot be written: the node rolls the task back at its next start.
+            log.error("cannot save task %s: %s", entry.task.id, exc)
         finally:
             if not entry.task.overtakes:
                 self._running -= entry.task.kind not in self._idle
                 self._held.difference_update(entry.task.holds)
             entry.scope = None
-        # Not where the node stops: each would be cancelled at once, and start the next.
+        # Not in `finally`: when the node stops, each task would be cancelled and start the next.
         self._start_waiting()
 
     async def _attempt(self, entry: Entry) -> None:
@@ -405,7 +397,8 @@ class Tasks:
                 handler = self._handlers.get(task.kind)
                 if handler is None:
                     raise VmConflictError(
-                        f"cannot run {task.kind}", why="this release has no such task"
+                        f"cannot run {task.kind}",
+                        why="this release does not support that task kind",
                     )
                 if self._before is not None:
                     await self._before(entry.task)
@@ -427,7 +420,7 @@ class Tasks:
                         "code": "task.unexpected",
                     }
             except BaseExceptionGroup as exc:
-                # What else failed on the way counts no more once it is cancelled.
+                # After a cancellation, other errors no longer matter.
                 cancelled, _ = exc.split(trio.Cancelled)
                 if cancelled is None:
                     raise
@@ -448,15 +441,14 @@ class Tasks:
                 await self._finish(entry, "cancelled", ())
 
     async def _end_cancelled(self, entry: Entry) -> None:
-        """By its operator, or by its deadline. A stop of the node cancels the nursery, and never comes
-        here: the task stays as it is, to be taken back at the next start."""
+        """Finish a task that was cancelled on request or by its deadline, not by a node stop."""
         task = entry.task
         if entry.cancel_requested:
             await self._finish(entry, "cancelled", ())
         else:
             error = {
-                "what": f"{task.kind} of {task.subject} took too long",
-                "why": f"it had {task.deadline or 0:g} s",
+                "what": f"{task.kind} of {task.subject} timed out",
+                "why": f"the deadline of {task.deadline or 0:g} s was exceeded",
                 "remedy": "",
                 "code": "task.deadline",
             }
@@ -465,8 +457,10 @@ class Tasks:
     # --- Rollbacks that failed -------------------------------------------------------------------
 
     async def _finish_rollbacks(self, entry: Entry) -> None:
-        """Retry those on what the task of *entry* holds, latest first; it may owe one itself from before a
-        restart of the node. Raises VmConflictError: one fails again."""
+        """Retry pending rollbacks on the task's resources, newest first, including its own.
+
+        Raises VmConflictError if one fails again.
+        """
         task = entry.task
         for other in reversed(list(self._unfinished.values())):
             related = other is entry or not set(other.task.holds).isdisjoint(task.holds)
@@ -476,7 +470,7 @@ class Tasks:
                     raise blocked_by(other.task, task)
 
     async def _retry_rollbacks(self) -> None:
-        """Their cause, such as an unmounted pool, may end while nobody submits a task."""
+        """Periodically retry failed rollbacks: a cause such as an unmounted pool may clear up."""
         while True:
             await trio.sleep(ROLLBACK_RETRY_SECONDS)
             for entry in reversed(list(self._unfinished.values())):
@@ -504,7 +498,7 @@ class Tasks:
             self._held.difference_update(holds)
         self._start_waiting()
 
-    # --- Keeping ---------------------------------------------------------------------------------
+    # --- Storage ---------------------------------------------------------------------------------
 
     def _put(self, task: Task) -> Put:
         return Put("task", task.id, None, task.model_dump_json())
@@ -542,7 +536,7 @@ class Tasks:
         entry.trace.end(entry.task)
 
     def _forgotten(self) -> Sequence[Change]:
-        """The oldest ended tasks, past those that are kept."""
+        """Drop the oldest ended tasks beyond the history limit, and return the database changes."""
         ended = (id for id in self._entries if id not in self._unfinished)
         count = len(self._entries) - len(self._unfinished) - self._settings.keep_tasks + 1
         surplus = list(islice(ended, max(0, count)))
@@ -566,7 +560,7 @@ class Tasks:
         self._events.publish("task", task.id, task.subject, task=task.kind, state=task.state)
 
     def has(self, reference: str) -> bool:
-        """Whether a task of this node may be meant."""
+        """Return whether *reference* matches a task on this node."""
         return bool(matching_ids(reference, self._entries))
 
     def _find(self, reference: str) -> Entry:

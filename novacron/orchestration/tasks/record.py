@@ -14,8 +14,7 @@ from novacron.vm.spec import Stored, new_id
 
 
 class TaskArguments(Stored):
-    """The arguments of one kind of task. Stored tasks outlive upgrades: fields keep their names, and one
-    that is added has a default."""
+    """The stored arguments of one kind of task. Never rename a field; new ones need a default."""
 
     KIND: ClassVar[str]
 
@@ -27,22 +26,22 @@ class UndoStep(Stored):
 
 
 class Undo(Stored):
-    """An :class:`UndoStep` as it is stored."""
+    """The stored form of an :class:`UndoStep`."""
 
     kind: str
     arguments: dict[str, Any] = Field(default_factory=dict)
 
 
 class Task(Stored):
-    """A task as it is kept."""
+    """The stored record of a task."""
 
     id: str = Field(default_factory=new_id)
     kind: str
     subject: str = ""
-    """Name of the machine or image, for people."""
+    """Display name of the VM or image."""
     arguments: dict[str, Any] = Field(default_factory=dict)
     holds: tuple[str, ...] = ()
-    """The resources that no other task may work on meanwhile: ids of machines and images."""
+    """Ids of the VMs and images to which the task has exclusive access."""
     caller: str = ""
     state: str = "waiting"
     created_at: float = Field(default_factory=time.time)
@@ -52,19 +51,18 @@ class Task(Stored):
     """Seconds that all attempts together may take."""
     attempts: int = 0
     most_attempts: int = 1
-    """Where trying again may help."""
     resumes: bool = False
-    """Whether one that a stop of the node cut off is run again; else it has failed."""
+    """Whether the task runs again, instead of failing, after a node stop interrupted it."""
     overtakes: bool = False
-    """Whether it runs at once, beside the task that holds its resources."""
+    """Whether the task runs at once, without waiting for the task that holds its resources."""
     undo: tuple[Undo, ...] = ()
     rollback_error: str = ""
-    """Why the last of its undo steps failed; they are retried before the next task on what it holds."""
+    """Why the last undo step failed; it is retried before the next task on the same resources."""
     error: dict[str, str] | None = None
     result: dict[str, Any] = Field(default_factory=dict)
 
     def view(self) -> JsonObject:
-        """The task as callers see it."""
+        """Return the task as the API shows it."""
         return {
             "id": self.id,
             "kind": self.kind,
@@ -83,8 +81,7 @@ class Task(Stored):
 
 
 def check_done(task: Task) -> None:
-    """Raises VmError: it failed, or was cancelled. The error keeps its class, so that a request that waited
-    for the task is refused as the task was, and not answered as an internal error."""
+    """Raise the task's error, with its original class, if the task failed or was cancelled."""
     if task.state != "done":
         error = task.error or {}
         code = error.get("code")

@@ -15,14 +15,12 @@ from novacron.vm.errors import VmConflictError
 log = logging.getLogger("novacron.tasks")
 
 Trashed = list[JsonObject] | None
-"""The entries that an undo step has put into the trash."""
+"""The entries that an undo step moved to the trash."""
 UndoHandler = Callable[..., Awaitable[Trashed]]
 
 
 class Rollbacks:
-    """Args:
-    save: Stores a new version of an entry's task.
-    """
+    """Runs the undo steps of tasks. *save* stores a new version of an entry's task."""
 
     def __init__(self, save: Callable[[Entry, Task], Awaitable[None]]) -> None:
         self._save = save
@@ -37,7 +35,7 @@ class Rollbacks:
             self._safe_later.add(kind)
 
     async def run(self, entry: Entry) -> bool:
-        """Undo in reverse order. False: a step failed; it stays stored, with the reason."""
+        """Run the undo steps in reverse order. Return False if one fails; it stays stored."""
         async with entry.rollback_lock:
             while entry.task.undo:
                 error, trashed = await self._undo_last_step(entry.task)
@@ -56,19 +54,21 @@ class Rollbacks:
         async with entry.rollback_lock:
             await self._update(entry, undo=(), rollback_error="")
         log.warning(
-            "the rollback of %s was abandoned; `novacron pool check` names what it left",
+            "abandoned the rollback of %s; `novacron pool check` lists leftover files",
             _label(entry.task),
         )
 
     async def drop_stale_steps(self, entry: Entry) -> None:
-        """For an ended task. Release ca96932b left failed undo steps without a reason, let later tasks
-        pass and reused file names: replayed now, such a step could discard a guest's writes."""
+        """Drop an ended task's undo steps that are unsafe to replay.
+
+        Release ca96932b left failed steps without a reason, ran later tasks and reused file names,
+        so replaying such a step could discard a guest's writes.
+        """
         task = entry.task
         stale = [step.kind for step in task.undo if step.kind not in self._safe_later]
         if stale and not task.rollback_error:
             log.warning(
-                "the failed rollback of %s (%s) is not repeated, because the VM may have been used "
-                "since; `novacron pool check` names what it left",
+                "not retrying the failed rollback of %s (%s), because the VM may have been used since; `novacron pool check` lists leftover files",
                 _label(task),
                 ", ".join(stale),
             )
@@ -76,7 +76,7 @@ class Rollbacks:
             await self._update(entry, undo=safe)
 
     async def _undo_last_step(self, task: Task) -> tuple[str, Trashed]:
-        """Why it failed; empty: it did not. Each reason is logged once, however often it is retried."""
+        """Run the last undo step; return its error (empty on success) and what it trashed."""
         step = task.undo[-1]
         try:
             if self.before_step is not None:
@@ -96,12 +96,12 @@ class Rollbacks:
 
 
 def with_trashed(result: Mapping[str, Any], trashed: Trashed) -> dict[str, Any]:
-    """A task's *result* that also names what its rollbacks have put into the trash."""
+    """Return a task's *result* with the trash entries created by its rollback added."""
     return {**result, "trash": [*result.get("trash", ()), *trashed]} if trashed else dict(result)
 
 
 def describe_pending(task: Task) -> str:
-    """The rollback that *task* still owes, as its VM shows it."""
+    """Describe the pending rollback of *task*, for display on its VM."""
     return f"{_label(task)} is not rolled back yet: {task.rollback_error}"
 
 
@@ -109,8 +109,7 @@ def blocked_by(pending: Task, task: Task) -> VmConflictError:
     return VmConflictError(
         f"cannot run {task.kind} of {task.subject} now",
         why=describe_pending(pending),
-        remedy="fix that cause, and the rollback finishes by itself; or abandon it: "
-        f"novacron task cancel {pending.id[:8]}",
+        remedy=f"fix the cause, and the rollback completes automatically; or abandon it: novacron task cancel {pending.id[:8]}",
     )
 
 

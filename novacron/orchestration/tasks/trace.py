@@ -1,4 +1,4 @@
-"""A task as spans: one from its submission to its end, and below that one for each step."""
+"""Tracing of tasks: one span from submission to end, with a child span for each step."""
 
 from __future__ import annotations
 
@@ -7,14 +7,14 @@ from novacron.orchestration.tasks.record import Task
 
 
 class TaskTrace:
-    """Does nothing while no spans are recorded."""
+    """The tracing spans of one task; a no-op while tracing is off."""
 
     def __init__(self, task: Task) -> None:
         self.span = spans.begin(f"task {task.kind}")
         self._step: spans.Span | None = None
 
     def step(self, text: str) -> None:
-        """A step lasts for as long as the task's progress has the same *text*."""
+        """Start a new step span when the task's progress *text* changes."""
         if self.span is None or (self._step and self._step.name == text):
             return
         if self._step:
