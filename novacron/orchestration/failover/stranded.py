@@ -131,7 +131,7 @@ class StrandedVms:
         names = {id: record.name for id, record in self._catalog.view().items()}
         names |= {id: vm.name for id, vm in self._inventory.machines.items()}
         ids = {id: id for id in names}
-        return find(reference, ids, names.__getitem__, "virtual machine", "novacron vm list")
+        return find(reference, ids, names.__getitem__, "VM", "novacron vm list")
 
     def refusal(self, id: str) -> VmError:
         """Return the error for an operation that needs a stranded VM's node."""

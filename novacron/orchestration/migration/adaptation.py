@@ -20,7 +20,7 @@ class Adaptation:
     """Which pool and which image here takes the place of each there.
 
     Attributes:
-      shared_pools: The source's pools that this node mounts too, each with its name here. Nothing in them is copied.
+      stays: The source's pools that this node mounts too, each with its name here. Nothing in them is copied.
     """
 
     def __init__(self, offer: Offer, images: Iterable[Image], pools: Sequence[Pool]) -> None:

@@ -259,7 +259,9 @@ class MigrationDestination:
     async def _arrive(self, task: TaskContext, arguments: Arrive) -> None:
         arrival = self._arrivals.get(arguments.move)
         if arrival is None:
-            raise VmError("the VM did not arrive", why="the destination was restarted")
+            raise VmError(
+                "the incoming migration was interrupted", why="the destination was restarted"
+            )
         offer = arrival.offer
         services = [f"vm.{kind}.{offer.move}" for kind in ("disk", "memory")]
         try:
