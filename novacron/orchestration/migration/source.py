@@ -1,5 +1,8 @@
-"""The source of a migration. It records the handover durably before the destination takes over: from
-then on the VM runs here again only if that node says that it never will there."""
+"""The source of a migration.
+
+It records the handover durably before the destination takes over. From then on, the VM resumes here
+only if the destination confirms that it will never run it.
+"""
 
 from __future__ import annotations
 
@@ -76,14 +79,12 @@ from novacron.vm.storage.transfer import SnapshotFile
 log = logging.getLogger("novacron.vm")
 
 SHUTDOWN_SECONDS = 120.0
-"""For a guest to shut down before an offline migration; more for a large one."""
+"""Time for a guest to shut down before an offline migration; scaled up for large guests."""
 PREPARE_SECONDS = 3600.0
-"""For the destination to create disks and start QEMU. It has deadlines of its own, and is asked each second
-whether it is still there."""
+"""Time for the destination to create disks and start QEMU. Its liveness is polled separately."""
 CACHE_SHARE = 0.5
-"""The share of free memory that may cache sent pages, so that changes travel as differences."""
+"""Share of free memory that may cache sent pages, so that changes can be sent as deltas."""
 RETRY_SECONDS = 2.0
-"""Seconds between two questions to a node that may have the VM."""
 
 
 class MigrationSource:
@@ -118,13 +119,13 @@ class MigrationSource:
         tasks.register(Settle, self._settle, despite_rollback=True)
         tasks.register_undo(Stay, self._stay)
         self._moves: dict[str, VmError | None] = {}
-        """Ids of the migrations under way, each with what its destination has reported."""
+        """Active migrations by id, each with the error that its destination reported, if any."""
         LEAVING.serve(peers, self._serve_leaving)
 
-    # --- Asking ------------------------------------------------------------------------------------
+    # --- Requests----------------------------------------------------------------------------------
 
     async def migrate(self, wanted: MigrateVm, caller: str, *, drained: bool = False) -> Task:
-        """Move a VM to another node. Raises NovaCronError: it cannot go there; nothing was done."""
+        """Validate a migration request and queue its task. A refusal changes nothing."""
         asked_at = time.time()
         vm = self._inventory.machine(wanted.vm)
         check_here(vm)
@@ -167,15 +168,13 @@ class MigrationSource:
             ) from exc
 
     async def plan(self, wanted: MigrateVm) -> Node:
-        """The node that a VM could go to now. Raises NovaCronError: it could not, in the words of that
-        node."""
+        """Return the destination node if it would accept the VM now; otherwise raise its error."""
         _, node, offer = await self._offered(wanted)
         await self._send_offer(node, offer, dry_run=True)
         return node
 
     async def dry_run(self, wanted: MigrateVm, *, patient: bool = True) -> JsonObject:
-        """A dry run of the migration: whether it fits, part by part, how much would
-        be sent, and how long that would take."""
+        """Check whether a migration is possible, and estimate its size and duration."""
         vm, node, offer = await self._offered(wanted)
         guest = self._power.guests.get(vm.id) if offer.running else None
         return await dry_run(
@@ -183,7 +182,7 @@ class MigrationSource:
         )
 
     async def load(self, wanted: MigrateVm) -> Load:
-        """The bytes that a migration would send."""
+        """Return the bytes that a migration would send."""
         vm, node, offer = await self._offered(wanted)
         response, _ = await self._send_offer(node, offer, dry_run=True, report=True)
         guest = self._power.guests.get(vm.id)
@@ -192,7 +191,7 @@ class MigrationSource:
     async def _send_offer(
         self, node: Node, offer: Offer, *, dry_run: bool = False, report: bool = False
     ) -> tuple[OfferResponse, list[SnapshotFile]]:
-        """The destination's response, and the snapshot files that it needs."""
+        """Send a migration offer; return the response and the snapshot files to copy."""
         request = offer.model_copy(update={"dry_run": dry_run, "report": report})
         response = await OFFER.call(self._peers, node.id, request)
         return response, files_to_send(offer, response, node.name)
@@ -207,7 +206,7 @@ class MigrationSource:
         return await self._storage.describe(offer, node)
 
     async def _describe(self, vm: Vm, node: Node, *, offline: bool) -> Offer:
-        """Raises VmError: on this node's side something stands against the migration."""
+        """Describe a VM for a migration offer. Raises VmError if it cannot leave this node."""
         check_here(vm)
         await self._pools.require_present(pools_of(vm, self._inventory.images))
         guest = None if offline else self._power.guests.get(vm.id)
@@ -216,7 +215,7 @@ class MigrationSource:
         described = vm
         if guest is not None:
             await guest.freezer.check_thawed()
-            # What its QEMU has, not what it will have after its next start.
+            # Offer the running hardware, not that of the next start.
             described = vm.with_hardware(await self._hypervisor.hardware(vm))
         for spec in (vm, described):
             await check_node_holds(self._peers, node, spec, f"cannot migrate {vm.name}")
@@ -257,7 +256,7 @@ class MigrationSource:
         )
 
     async def _page_indexes(self, offer: Offer) -> dict[str, Path]:
-        """Those of the images below the running VM's disks, by image id."""
+        """Return the page indexes of a running VM's backing images, by image id."""
         used = {disk.image for disk in writable_disks(offer.machine)}
         return {
             image.id: index
@@ -272,10 +271,9 @@ class MigrationSource:
         if request.move in self._moves and (id := request.damaged):
             image = self._inventory.images.get(id)
             self._moves[request.move] = VmError(
-                f"the other node cannot read its image {image.name if image else id}",
+                f"the destination cannot read its copy of image {image.name if image else id}",
                 why=request.why,
-                remedy="look at its disk; where no VM there uses the image, delete it there "
-                "and import it again",
+                remedy="check the destination's disk; if no VM there uses the image, delete it and import it again",
             )
         under_way = request.move in self._moves or request.move in self._storage.probing
         return LeavingResponse(under_way=under_way)
@@ -290,7 +288,7 @@ class MigrationSource:
                     result = await self._move(task, arguments, move, watch, flow)
         except BaseException as exc:
             vm = self._inventory.machines.get(arguments.id)
-            # Where the other node may have it, that is known when it has answered.
+            # After the handover, the result is unknown until the destination responds.
             if vm is None or vm.move is None or vm.move.id != move:
                 metrics.MOVES.inc("cancelled" if task.cancelled else "failed")
             if isinstance(exc, Exception) and (wrong := self._moves[move]):
@@ -320,7 +318,7 @@ class MigrationSource:
         stopped = vm.id not in self._power.guests
         await task.record_undo(Stay(id=vm.id, move=move, stopped=stopped))
         if arguments.offline and not stopped:
-            # The task may have waited long: no guest is shut down for a migration that is refused.
+            # Check again after queueing, so that no guest is shut down for a refused migration.
             trial = await self._offer(vm, node, offline=True)
             await self._send_offer(node, trial, dry_run=True)
             task.progress("waiting for the guest to shut down")
@@ -334,10 +332,10 @@ class MigrationSource:
         accepted, files = await self._send_offer(node, offer)
         for image in offer.images:
             if image.id in accepted.missing:
-                task.progress(f"sending the image {image.name}")
+                task.progress(f"sending image {image.name}")
                 await send_image(self._peers, node.id, move.id, self._pools, image)
         await send_snapshots(self._peers, node.id, move.id, self._pools, files, task)
-        task.progress(f"{node.name} prepares")
+        task.progress(f"preparing {node.name}")
         indexed = await self._page_indexes(offer)
         prepare = PrepareRequest(move=move.id, id=vm.id, images=tuple(indexed))
         prepared = await PREPARE.call(
@@ -358,7 +356,7 @@ class MigrationSource:
         if guest is None and not stopped:
             raise VmError(f"{vm.name} stopped during its migration")
         if guest is None:
-            # A QEMU without a running guest copies disks as well as one with.
+            # QEMU can mirror disks without running the guest.
             guest = await self._power.open_disks(vm)
         await guest.reached(START_DEADLINE)
         move = move.model_copy(update={"shared": tuple(sorted(shared))})
@@ -377,22 +375,22 @@ class MigrationSource:
                 nonlocal copied
                 metrics.BYTES.inc("disks", by=max(0, done - copied))
                 copied = done
-                task.progress("copying its disks", done, total, "bytes")
+                task.progress("copying disks", done, total, "bytes")
 
             await mirroring.until_equal(guest, mirrors, tell)
             held = False
             memory_began = trio.current_time()
             if stopped:
                 await mirroring.end(guest)
-                # The other node may start it at once, and a disk has one writer.
+                # The destination may start the VM at once, and a disk allows only one writer.
                 await self._power.stop(vm, force=True, within=0)
             else:
                 held = await live_layers.hold(guest)
                 memory = self._sending_memory(task, guest, node, move, terms, indexes, flow)
                 result |= await sending.enter_async_context(memory)
-            # Where it may have the VM, only its response counts.
+            # From here on the destination may own the VM, so only its response counts.
             watch.stop()
-            # On record before the other node may run it: not even this node's next run will.
+            # Record the handover first, so that even a restarted source does not run the VM.
             await self._inventory.modify(vm.id, partial(_handed_over, offer, move))
             asked_at = trio.current_time()
             take = TakeRequest(move=move.id, id=vm.id, goes_on=held)
@@ -408,7 +406,7 @@ class MigrationSource:
         return result
 
     async def _remove_copy(self, task: TaskContext, vm: Vm, move: Move, result: JsonObject) -> None:
-        """The destination has the VM durably. Nothing may keep its record here, not even an absent pool."""
+        """Remove the source's copy of a migrated VM; the record goes even if a pool is missing."""
         with trio.CancelScope(shield=True):
             await self._history.send_rest(vm, move)
             if guest := self._power.guests.get(vm.id):
@@ -419,7 +417,7 @@ class MigrationSource:
                 await self._pools.require_present(copied)
                 await self._provisioner.remove_files(vm, move.shared)
             except (VmError, OSError) as exc:
-                text = "the old disks of a migrated VM remain; run `novacron pool check`: %s"
+                text = "cannot delete the old disks of a migrated VM; run `novacron pool check`: %s"
                 log.error(text, exc, extra={"vm": vm.name})
             await task.commit(Remove("machine", vm.id), result=result)
             self._inventory.dropped(vm.id)
@@ -435,8 +433,10 @@ class MigrationSource:
         indexes: Sequence[Path],
         flow: MoveFlow,
     ) -> AsyncIterator[JsonObject]:
-        """Within it the guest stands still and all of it is there, its disks as well. What is left to close
-        can wait for the guest to go on."""
+        """Send the guest's memory, then yield with the guest paused and memory and disks in sync.
+
+        The streams close after the block, so that closing them adds no downtime.
+        """
         await migration.prepare(guest, terms)
         pace = RoundsPace()
 
@@ -445,9 +445,9 @@ class MigrationSource:
                 flow.close_in()
             speed = pace.look(rounds.number, rounds.remaining_bytes, rounds.bytes_per_second)
             done = rounds.total_bytes - rounds.remaining_bytes
-            text = f"sending its memory, round {rounds.number}"
+            text = f"sending memory, round {rounds.number}"
             if rounds.slowed_percent > 1:
-                text += f", the guest slowed down by {rounds.slowed_percent} %"
+                text += f", guest throttled by {rounds.slowed_percent} %"
             task.progress(text, done, rounds.total_bytes, "bytes", speed)
 
         async def ask(read: int) -> int:
@@ -478,7 +478,7 @@ class MigrationSource:
     # --- After an interruption ---------------------------------------------------------------------
 
     async def _stay(self, step: Stay) -> None:
-        """Resume the VM here. If the destination may have it, a task asks that node instead."""
+        """Resume the VM here, or, after a handover, queue a task that asks the destination."""
         vm = self._inventory.machines.get(step.id)
         if vm is None:
             return
@@ -488,7 +488,7 @@ class MigrationSource:
                 settle = Settle(id=step.id, stopped=step.stopped)
                 await self._tasks.enqueue(settle, vm.name, holds=[step.id], resumes=True)
             return
-        # The destination gives up by itself as well.
+        # The destination also times out on its own.
         with contextlib.suppress(NovaCronError), trio.move_on_after(RETRY_SECONDS):
             request = MigrationRef(move=step.move.id, id=step.id)
             await WITHDRAW.call(self._peers, step.move.node, request)
@@ -496,7 +496,7 @@ class MigrationSource:
 
     async def _resume(self, vm: Vm, *, stopped: bool) -> None:
         if stopped:
-            # It was started for its disks alone.
+            # QEMU was started only to serve the disks.
             await self._power.stop(vm, force=True, within=0)
             if self._inventory.machine(vm.id).wanted == "running":
                 start = StartTask(id=vm.id)
@@ -512,8 +512,10 @@ class MigrationSource:
             await migration.forget(guest)
 
     async def _settle(self, task: TaskContext, arguments: Settle) -> None:
-        """Ask the other node until it says whether it has the VM. Whoever cancels this says that it
-        never will: the VM resumes here."""
+        """Poll the destination until it reports whether it took the VM over.
+
+        Cancelling the task asserts that it never will, and the VM resumes here.
+        """
         vm = self._inventory.machines.get(arguments.id)
         move = vm.move if vm is not None else None
         if vm is None or move is None or move.state != "leaving":
@@ -539,27 +541,35 @@ class MigrationSource:
         since = time.strftime("%H:%M:%S")
         request = MigrationRef(move=move.id, id=vm.id)
         while True:
-            task.progress(f"asking {move.node_name} since {since} whether it runs there")
+            task.progress(
+                f"waiting since {since} for {move.node_name} to report whether it runs the VM"
+            )
             with contextlib.suppress(NovaCronError):
                 return (await WITHDRAW.call(self._peers, move.node, request)).taken
             await trio.sleep(RETRY_SECONDS)
 
     async def _take_back(self, arguments: Settle, *, overrule: bool = False) -> None:
-        """With *overrule* its generation exceeds any that the destination has given it. Never without need:
-        that also exceeds the generation of a `vm recover` while this node was off."""
+        """Resume a VM on the source after a failed handover.
+
+        *overrule* raises its generation above any that the destination assigned. Use it only when
+        needed: it also outranks a `vm recover` done while this node was down.
+        """
         vm = self._inventory.machine(arguments.id)
         recovered = overrule and await self._was_recovered(vm)
         generation = vm.generation
         if overrule and not recovered:
             generation = next_generation(vm.current_generation() + 1)
         vm = await self._inventory.update(arguments.id, move=None, generation=generation)
-        # Its QEMU may be gone by now, as after a restart of this host.
+        # QEMU may have exited, e.g. if this host rebooted.
         stopped = arguments.stopped or recovered or vm.id not in self._power.guests
         await self._resume(vm, stopped=stopped)
 
     async def _was_recovered(self, vm: Vm) -> bool:
-        """Whether its shared pool shows a fail-over, `vm recover` or further migration since, or cannot tell.
-        The VM then has to pass the check of its owner, as at any start."""
+        """Return whether the VM's shared pool shows a later takeover or migration, or is
+        unreadable.
+
+        The VM must then pass the ownership check, as at any start.
+        """
         if not any(pool.name == vm.pool and pool.shared for pool in self._pools.all()):
             return False
         try:
@@ -569,7 +579,7 @@ class MigrationSource:
             takeovers = [taken for one in newer if (taken := one.vm().last_takeover())]
         except VmError:
             return True
-        # Whoever cancels says only that the destination does not run it.
+        # Cancelling asserts only that the destination does not run the VM.
         if vm.move is not None and any(one.node != vm.move.node for one in newer):
             return True
         known = vm.last_takeover()
@@ -577,9 +587,9 @@ class MigrationSource:
 
 
 def _handed_over(offer: Offer, move: Move, vm: Vm) -> Vm:
-    """Raises VmConflictError: a forced stop overtook the migration, and the destination would undo it."""
+    """Return the VM marked as leaving. Raises VmConflictError if it was force-stopped meanwhile."""
     if vm.wanted != offer.machine.wanted:
         raise VmConflictError(
-            f"{vm.name} was stopped during its migration", remedy="migrate it again"
+            f"{vm.name} was stopped during its migration", remedy="retry the migration"
         )
     return vm.model_copy(update={"move": move})

@@ -1,4 +1,4 @@
-"""The timetable of a drain: when each link will be free for the next move."""
+"""Estimates how long the migrations of a node drain take."""
 
 from __future__ import annotations
 
@@ -13,12 +13,11 @@ from novacron.orchestration.peers import Node, Peers
 from novacron.orchestration.requests import MigrateVm
 
 FAR = 4
-"""How many times slower a link must surely be to count for more than what placement prefers."""
+"""How many times slower a link must be to override the placement ranking."""
 
 
 async def far_nodes(peers: Peers, nodes: Iterable[str], size: int) -> set[str]:
-    """Those of *nodes* that *size* bytes would take far longer to than to another. A link without samples
-    speaks neither for nor against its node."""
+    """Return the *nodes* whose links are far slower than the best; unsampled links are ignored."""
     pba = peers.pba
     known = {node: band for node in nodes if pba and (band := await pba.rate(node, size))}
     best = max((band.low for band in known.values()), default=0.0)
@@ -26,7 +25,7 @@ async def far_nodes(peers: Peers, nodes: Iterable[str], size: int) -> set[str]:
 
 
 class Timetable:
-    """How long the moves of one plan would take. Guests are not watched: that is a second for each."""
+    """Estimates the migration times of a drain plan, ignoring dirty rates (1 s each to measure)."""
 
     def __init__(self, peers: Peers, migration: MigrationSource) -> None:
         self._peers = peers
@@ -44,7 +43,7 @@ class Timetable:
                 band, predicted = await link_band(self._peers, node.id, load.size, patient=False)
                 if not predicted:
                     self._tried[node.id] = band
-        except NovaCronError:  # as from a node of an older release; the plan stands without times
+        except NovaCronError:  # e.g. an older release; the plan is valid without times
             return unknown
         low, _, high = duration(load, band)
         return {"seconds_low": low, "seconds_high": high}

@@ -1,1 +1,1 @@
-"""Replicas: the disks of a machine, copied to another node in rounds."""
+"""Replication: periodically copies a VM's disks to another node."""

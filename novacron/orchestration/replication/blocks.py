@@ -1,7 +1,7 @@
-"""The stream of one round: what makes the disks of a replica equal to those of its machine.
+"""The block stream of one replication round, which synchronises a replica's disks with the VM's.
 
-Where QEMU knows what was written since the last round, that is sent. Otherwise both sides read what they have and
-compare digests, so that what a replica held before never matters for what it holds afterwards.
+If QEMU tracked the writes since the last round, only those are sent. Otherwise both sides compare
+digests, so the result never depends on the replica's earlier contents.
 """
 
 from __future__ import annotations
@@ -20,13 +20,11 @@ from novacron.vm.live.point_in_time import View
 from novacron.vm.storage import nbd
 
 BLOCK: Final = 64 * KIB
-"""The unit that is compared and sent: a cluster of qcow2."""
+"""The unit that is compared and sent: one qcow2 cluster."""
 PIECE: Final = 8 * MIB
-"""The size of one read."""
 STRETCH: Final = 64 * MIB
-"""Bytes that a replica takes between two looks at its pool's free space."""
+"""Bytes written to a replica between checks of its pool's free space."""
 FAILURES: Final = (NovaCronError, OSError, trio.BrokenResourceError, trio.TooSlowError)
-"""The exceptions that end a round."""
 
 _FRAME: Final = struct.Struct(">cBQI")
 """Kind, number of the disk, offset, length."""
@@ -35,10 +33,10 @@ _DIGEST: Final = hashlib.sha256().digest_size
 
 
 def reason(failure: Exception) -> str:
-    """One of :data:`FAILURES` in words."""
+    """Return a readable reason for a failed replication round."""
     if isinstance(failure, trio.TooSlowError):
-        return f"nothing moved for {nbd.PATIENCE:g} s"
-    return str(failure) or "the connection broke"
+        return f"no data was transferred for {nbd.PATIENCE:g} s"
+    return str(failure) or "connection lost"
 
 
 class Sender:
@@ -57,13 +55,13 @@ class Sender:
                         await self._piece(number, view, *piece)
 
     async def end(self) -> None:
-        """Return once the other node has the round on its disk."""
+        """End the replication round and wait until the receiver has stored it durably."""
         await self._frame(_END, 0, 0, 0)
         await _receive(self._stream, len(_END))
 
     async def _piece(self, number: int, view: View, offset: int, length: int) -> None:
         if not view.tracked:
-            # First, so that both sides read at the same time.
+            # Request the digests first, so that both sides read in parallel.
             await self._frame(_COMPARE, number, offset, length)
         data = await view.export.read(offset, length)
         kinds = await trio.to_thread.run_sync(_kinds, data)
@@ -94,7 +92,7 @@ async def receive(
     disks: Sequence[nbd.Export],
     check_room: Callable[[int], Awaitable[None]],
 ) -> None:
-    """Write a round to *disks*, durably. *check_room* raises where the disk of that number may not grow."""
+    """Receive a replication round into *disks* and flush. *check_room* raises if one is full."""
     unflushed = 0
     while True:
         kind, number, offset, length = _FRAME.unpack(await _receive(stream, _FRAME.size))
@@ -102,7 +100,7 @@ async def receive(
             break
         most = {_DATA: PIECE, _COMPARE: PIECE, _ZEROES: nbd.LONGEST}.get(kind, 0)
         if number >= len(disks) or not 0 < length <= most:
-            raise trio.BrokenResourceError("the other node sends what means nothing here")
+            raise trio.BrokenResourceError("the peer sent an invalid replication frame")
         disk = disks[number]
         if kind == _COMPARE:
             digests = await trio.to_thread.run_sync(_digests, await disk.read(offset, length))

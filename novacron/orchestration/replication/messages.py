@@ -8,22 +8,22 @@ from novacron.orchestration.replication.replica_index import Round
 
 class BeginResponse(PeerMessage):
     service: str
-    """The stream that takes the round."""
+    """Name of the stream service that receives the round."""
     moment: str
-    """That of the last complete round; empty if there is none."""
+    """Point-in-time id of the last complete round; empty if there is none."""
     known: tuple[str, ...]
     """Ids of the disks that the holder has as of that moment."""
 
 
 class ReplicaRef(PeerMessage):
     id: str
-    """The VM's."""
+    """The VM's id."""
 
 
 class FindResponse(PeerMessage):
     held: bool
     why: str = ""
-    """Why its last round failed."""
+    """Why the last round failed."""
 
 
 BEGIN = PeerCall("replica.begin", Round, BeginResponse)

@@ -21,26 +21,26 @@ class Round(Stored):
     """The contents of a replica, apart from its disks."""
 
     moment: str
-    """Names what the disks held."""
+    """Identifies the point in time that the disks reflect."""
     at: float
-    """Seconds since the epoch, by the clock of the machine's node."""
+    """Seconds since the epoch, by the clock of the VM's node."""
     node_name: str
     machine: Vm
     images: tuple[Image, ...] = ()
-    """Kernel, initrd and medium. Disks come with all that they show of theirs."""
+    """Kernel, initrd and ISOs. Disks are copied with the contents of their backing images."""
     variables: str = ""
     """The UEFI variables: deflated, in base64. Earlier releases know no other state file."""
     state_files: dict[str, str] = Field(default_factory=dict)
     """The other state files by name, encoded alike."""
 
     def with_state(self, contents: Mapping[str, bytes]) -> Round:
-        """With these state files, by name. Blocks."""
+        """Return a copy of the round with these state files, compressed. Blocks."""
         encoded = {name: b64encode(zlib.compress(data)).decode() for name, data in contents.items()}
         variables = encoded.pop(VARIABLES_NAME, "")
         return self.model_copy(update={"variables": variables, "state_files": encoded})
 
     def state(self, name: str) -> bytes | None:
-        """The content of a state file; None: the round has none of this name."""
+        """Return the contents of a state file, or None if the round lacks it."""
         encoded = self.variables if name == VARIABLES_NAME else self.state_files.get(name)
         return zlib.decompress(b64decode(encoded)) if encoded else None
 
@@ -48,9 +48,9 @@ class Round(Stored):
 class Replica(Stored):
     id: str
     owner: str
-    """Id of the node that began a round last, which alone may have it removed."""
+    """Id of the node that last began a round; only that node may delete the replica."""
     round: Round | None = None
-    """The last whole one, with the pools of this node."""
+    """The last complete round, with this node's pools."""
     folded: bool = True
 
 
@@ -63,16 +63,16 @@ class ReplicaIndex:
         self.on_change: list[Callable[[str], None]] = []
 
     async def open(self) -> None:
-        """Raises DatabaseError."""
+        """Load the replica records. Raises DatabaseError."""
         replicas, self.unreadable = await load_records(self._records, KIND, Replica, "replica")
         self.by_vm.update((replica.id, replica) for replica in replicas)
 
     def rounds(self) -> list[Round]:
-        """The last complete round of each replica."""
+        """Return the last complete round of each replica."""
         return [one.round for one in self.by_vm.values() if one.round is not None]
 
     def changed(self, vm_id: str) -> None:
-        """Call it after a change of :attr:`by_vm`."""
+        """Notify subscribers that a VM's replica record has changed."""
         for callback in self.on_change:
             callback(vm_id)
 
@@ -80,14 +80,14 @@ class ReplicaIndex:
         return self.by_vm.keys()
 
     def needs(self, vm_id: str) -> tuple[str, set[str]]:
-        """The VM's name, and the hashes of the images that its replica needs."""
+        """Return the VM's name and the hashes of the images that its replica needs."""
         replica = self.by_vm.get(vm_id)
         if replica is None or replica.round is None:
             return "", set()
         return replica.round.machine.name, {image.sha256 for image in replica.round.images}
 
     def users(self, image: Image) -> list[str]:
-        """The replicas that need *image*, by name."""
+        """Return the names of the replicas that need *image*."""
         return [
             f"the replica of {one.machine.name}"
             for one in self.rounds()

@@ -1,5 +1,7 @@
-"""The replicas that this node holds of other nodes' machines. Each shows all disks as they were in one moment:
-a round counts from the one change of its record on, and not at all before."""
+"""Stores the replicas of other nodes' VMs.
+
+All disks of a replica reflect one point in time: a round commits with a single record update.
+"""
 
 from __future__ import annotations
 
@@ -68,23 +70,23 @@ class ReplicaStore:
         self._changed = index.changed
         self._turns: defaultdict[str, trio.Lock] = defaultdict(trio.Lock)
         self._coming: dict[str, tuple[str, trio.CancelScope]] = {}
-        """The service of the round that is expected or under way, and what cuts it."""
+        """Stream service and cancel scope of each expected or active round."""
         self._failures: dict[str, str] = {}
 
     def serve(self) -> None:
-        """Take requests from now on: the index has been read."""
+        """Start serving replication requests. Call after the index is loaded."""
         BEGIN.serve(self._peers, self._begin)
         FIND.serve(self._peers, self._find)
         DROP.serve(self._peers, self._drop)
 
     def rounds(self) -> list[Round]:
-        """The last whole one of each replica."""
+        """Return the last complete round of each replica."""
         return self._index.rounds()
 
-    # --- What the machine's node asks for ----------------------------------------------------------
+    # --- Requests from the VM's node ----- ----------------------------------------------------------
 
     async def _begin(self, node: str, offered: Round) -> BeginResponse:
-        """Where to send a round, and which disks are here as of which moment."""
+        """Begin a replication round; return its stream service and the disks already stored."""
         round = await self._with_own_pools(offered)
         id, disks = round.machine.id, written(round.machine)
         for disk in disks:
@@ -92,9 +94,9 @@ class ReplicaStore:
         async with self._turn(id):
             if id in self._inventory.machines:
                 raise VmConflictError(
-                    f"this node takes no replica of {round.machine.name}",
-                    why="it has the machine itself",
-                    remedy="`novacron vm list` shows where it is",
+                    f"this node cannot hold a replica of {round.machine.name}",
+                    why="the VM itself is on this node",
+                    remedy="find the VM with `novacron vm list`",
                 )
             self._failures.pop(id, None)
             last = await self._folded(id)
@@ -118,22 +120,22 @@ class ReplicaStore:
         return Empty()
 
     async def _with_own_pools(self, round: Round) -> Round:
-        """Raises VmError: this node cannot hold the replica."""
+        """Map a round to this node's pools. Raises VmError if it cannot hold the replica."""
         vm = round.machine
         check_receiver(vm, SPEC_VERSION, f"cannot replicate {vm.name}", "the replica's node")
         for name in (vm.id, *(part for disk in vm.disks for part in (disk.id, disk.name))):
             if not re.fullmatch(NAME_PATTERN, name.rstrip("-")):
                 raise VmInvalidError(
                     "invalid replication request",
-                    why=f"{name!r} is no name for a file",
+                    why=f"{name!r} is not a valid file name",
                     remedy="run the same release on both nodes",
                 )
         private = {}
         for pool in self._pools.all():
             if not pool.shared and pool.name in transfer.owned_pools(vm):
                 await self._pools.require_present([pool.name])
-                # Both nodes may mount it without saying so. A fail-over would then put the replica into
-                # the directory that the old node moves to its trash.
+                # The pool may be shared without being declared so. A fail-over would then put the
+                # replica into the directory that the old node moves to its trash.
                 if not await transfer.has_files(self._pools, pool, vm.id):
                     private[pool.name] = pool.name
         disks = [one.model_copy(update={"pool": private.get(one.pool, LOCAL)}) for one in vm.disks]
@@ -141,7 +143,7 @@ class ReplicaStore:
         return round.model_copy(update={"machine": vm.model_copy(update=here)})
 
     async def _has(self, last: Round, disk: Disk) -> bool:
-        """Whether a round can build on what is here of *disk*."""
+        """Return whether the stored copy of *disk* can be the base of an incremental round."""
         return await replica_files.exists(self._pools, last.machine.id, disk) and any(
             one.id == disk.id and one.size_bytes <= disk.size_bytes for one in last.machine.disks
         )
@@ -161,7 +163,8 @@ class ReplicaStore:
     ) -> None:
         id = round.machine.id
         try:
-            # Outside of what cuts a round: one that outlasts the sender's patience is there for the next.
+            # Outside the cancel scope: an image that outlasts the sender's timeout serves the
+            # retry.
             for image in round.images:
                 held = HeldImage(image.id, image.name, image.kind, image.sha256, image.file_bytes)
                 source = Source(Node(node, round.node_name), held)
@@ -202,7 +205,7 @@ class ReplicaStore:
 
     @contextlib.asynccontextmanager
     async def _turn(self, id: str) -> AsyncIterator[None]:
-        """Have a replica for oneself: a round that is not whole yet never will be."""
+        """Lock a replica for exclusive use, aborting any incomplete round."""
         self._cut(id)
         async with self._turns[id]:
             self._cut(id)
@@ -210,11 +213,11 @@ class ReplicaStore:
                 yield
             except OSError as exc:
                 raise VmUnavailableError(
-                    "cannot use the files of a replica", why=str(exc), remedy="look at their pool"
+                    "cannot use the files of a replica", why=str(exc), remedy="check the pool"
                 ) from exc
 
     async def _folded(self, id: str) -> Round | None:
-        """The last whole round, once the replica's files show it."""
+        """Merge the last complete round into the replica's files if needed, and return it."""
         replica = self._replicas.get(id)
         if replica is None or replica.round is None:
             return None
@@ -232,7 +235,7 @@ class ReplicaStore:
             self._changed(replica.id)
 
     async def remove(self, id: str) -> None:
-        """Harmless where there is none."""
+        """Delete a VM's replica, if there is one."""
         if id not in self._replicas:
             return
         async with self._turn(id):
@@ -244,25 +247,22 @@ class ReplicaStore:
                 self._changed(id)
                 self._failures.pop(id, None)
 
-    # --- Going on from one -------------------------------------------------------------------------
+    # --- Using a replica -- -------------------------------------------------------------------------
 
     @contextlib.asynccontextmanager
     async def held(self, machine: Vm) -> AsyncIterator[tuple[Vm, Round]]:
-        """*machine* as it would be here with the disks of its replica, which no round changes meanwhile.
-
-        Raises VmError: there is none.
-        """
+        """Lock a replica and yield the VM's spec as it would run from it. Raises VmError if none."""
         async with self._turn(machine.id):
             round = await self._folded(machine.id)
             if round is None:
                 raise VmUnavailableError(
-                    f"{machine.name} cannot run here",
-                    why="this node has no replica of it",
-                    remedy="have its own node back",
+                    f"{machine.name} cannot run on this node",
+                    why="this node has no replica of the VM",
+                    remedy="bring the VM's node back",
                 )
             machine = self._fitted(machine, round)
             for disk in written(machine):
-                # A promotion that was cut off has moved some.
+                # An interrupted promotion may already have moved some disks.
                 moved = not await self._has(round, disk)
                 file = disk.file if moved else replica_files.whole_file(machine.id, disk)
                 await driver_for(self._pools, disk.pool).prepare(file)
@@ -270,19 +270,19 @@ class ReplicaStore:
 
     @contextlib.asynccontextmanager
     async def promoted(self, machine: Vm) -> AsyncIterator[tuple[Vm, Round]]:
-        """The same with the replica's files as its own, for the block to put it on record."""
+        """Turn a replica's files into the VM's disks; the block must register the VM."""
         async with self.held(machine) as (machine, round):
             await self.make_small_files(machine, round)
             for disk in written(machine):
                 if await self._has(round, disk):
                     await replica_files.promote(self._pools, machine.id, disk)
             yield machine, round
-        # What is left is removed once the machine has its next replica.
+        # Leftovers are removed once the VM has a new replica.
         with contextlib.suppress(NovaCronError):
             await self.remove(machine.id)
 
     async def make_small_files(self, machine: Vm, round: Round) -> None:
-        """Its directory, its seed, and its state files."""
+        """Create the VM's directory, seed ISO and state files."""
         seeds = tuple(disk for disk in machine.disks if disk.kind == "seed")
         await self._provisioner.make_files(machine.model_copy(update={"disks": seeds}))
         for file in state_files(machine):
@@ -303,8 +303,8 @@ class ReplicaStore:
             elif disk.kind == "seed":
                 here = {"file": f"{volumes.directory_of(machine.id)}/seed.iso"}
             else:
-                # A name of this round alone: it replaces no disk that an earlier stay has left here,
-                # and an interrupted promotion finds it again.
+                # A name unique to this round overwrites no disk left from an earlier run here, and
+                # an interrupted promotion finds it again.
                 file = volumes.new_name(machine.id, disk.name, f"{round.moment} {round.at}")
                 here = {"file": file, "image": None}
             disks.append(disk.model_copy(update=here))

@@ -24,7 +24,7 @@ from novacron.vm.storage.volumes import Volume
 class CloneReplicaTask(TaskArguments):
     KIND = "replica.clone"
     id: str
-    """Of the replicated VM. The clone's name is the task's subject."""
+    """Id of the replicated VM. The clone's name is the task's subject."""
 
 
 class RemoveCloneFiles(UndoStep):
@@ -76,7 +76,7 @@ class Replicas:
         return {"deleted": id}
 
     async def clone(self, wanted: CloneReplica, caller: str) -> Task:
-        """Make a new machine from a replica. No fence is needed: it shares nothing with the old one."""
+        """Create a new VM from a replica. It shares nothing with the original, so needs no fencing."""
         arguments = CloneReplicaTask(id=self._find(wanted.replica).machine.id)
         self._admission.check_new(wanted.name)
         await self._admission.names.check(wanted.name)
@@ -107,4 +107,4 @@ class Replicas:
     def _find(self, reference: str) -> Round:
         known = {one.machine.id: one for one in self._replica_store.rounds()}
         listing = "novacron replica list --node NODE"
-        return find(reference, known, lambda one: one.machine.name, "replica here of", listing)
+        return find(reference, known, lambda one: one.machine.name, "local replica of", listing)

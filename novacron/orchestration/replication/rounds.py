@@ -1,4 +1,4 @@
-"""One round, as the machine's node makes it."""
+"""The sending side of one replication round."""
 
 from __future__ import annotations
 
@@ -28,9 +28,8 @@ from novacron.vm.spec import Vm
 from novacron.vm.storage.pools import Pools
 
 SOON: Final = 5.0
-"""Seconds for an answer that takes no work."""
 FREEZE_FROM_INTERVAL_SECONDS: Final = 60
-"""A freeze flushes the guest's caches and holds up its writes: too much for more frequent rounds."""
+"""A freeze flushes the guest's caches and blocks its writes: too costly for shorter intervals."""
 
 
 async def send_round(
@@ -45,9 +44,10 @@ async def send_round(
     machine: Vm,
     has_replica: Callable[[], Awaitable[None]],
 ) -> tuple[float, int]:
-    """Bring the replica on the node *holder* up to date. Returns as of when, and the bytes that it took.
-    :func:`novacron.vm.live.point_in_time.release` has to follow. *has_replica* is awaited if the holder has a
-    complete round of all disks, which from then on only this node can remove.
+    """Update the replica on node *holder*; return its timestamp and the bytes sent.
+
+    The caller must then call :func:`novacron.vm.live.point_in_time.release`. *has_replica* is
+    awaited if the holder has a complete round, which from then on only this node can remove.
 
     Raises one of :data:`novacron.orchestration.replication.blocks.FAILURES`.
     """
@@ -83,10 +83,10 @@ async def send_round(
                 await sender.send(number, view)
             if guest is None and moment != await fingerprint(pools, machine):
                 raise VmConflictError(
-                    f"{machine.name} was started while its disks were read",
+                    f"{machine.name} was started while its disks were being replicated",
                     remedy="wait for the next round",
                 )
-            # If another node has the machine by now, this copy is stale and must not replace a newer one.
+            # If another node owns the VM now, this stale copy must not replace a newer one.
             fence.deadline(machine.id, machine.name)
             await sender.end()
     except trio.BrokenResourceError as exc:
