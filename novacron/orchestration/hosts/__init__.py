@@ -1,1 +1,1 @@
-"""The hosts of the cluster: what each has for virtual machines, and which machines it runs."""
+"""The cluster's hosts: their capacity and the VMs that they run."""

@@ -11,7 +11,7 @@ from novacron.security import Role
 
 
 def _named_vms(listed: object) -> object:
-    """Drops the entries that cannot be found and named, so that one of them does not hide a node's others."""
+    """Drop VM entries without an id, name or state, so that they do not invalidate the list."""
     if not isinstance(listed, list | tuple):
         return ()
     return [
@@ -27,20 +27,20 @@ ListedVms = Annotated[list[dict[str, Any]], BeforeValidator(_named_vms)]
 
 
 class HostQuery(PeerMessage):
-    """Without a field: the host, its VMs and their version number."""
+    """A query for a node's status. With no field set: the host, its VMs and the list's version."""
 
     number: int | None = None
     """The version that the caller has; the VMs are left out while it is current."""
     changes_only: bool | None = None
-    """What has changed since :attr:`number` will do. Earlier releases answer with all VMs."""
+    """Request only the changes since :attr:`number`. Earlier releases return all VMs."""
     find: str | None = None
-    """Only the VMs that this name or id may mean."""
+    """Return only the VMs that match this name or id."""
     about: tuple[str, ...] | None = None
-    """Only what the node has heard from the nodes with these ids."""
+    """Return only the node's cached reports of the nodes with these ids."""
 
 
 class Hearsay(PeerMessage):
-    """What a node last heard from a third one."""
+    """A node's cached report of a third node."""
 
     id: str
     heard_at: float
@@ -54,10 +54,10 @@ class HostReport(PeerMessage):
     number: int = 0
     vms: ListedVms | None = None
     changed: ListedVms | None = None
-    """With :attr:`removed`, instead of :attr:`vms`: what differs from the version that the caller has."""
+    """With :attr:`removed`, replaces :attr:`vms`: the changes since the caller's version."""
     removed: tuple[str, ...] | None = None
     reserving: str | None = None
-    """Id of the VM that is about to get the name that was searched for."""
+    """Id of the VM that is reserving the searched name."""
     about: tuple[Hearsay, ...] | None = None
 
 
@@ -74,18 +74,18 @@ class ForwardedCaller(PeerMessage):
     role: Role
     resources: tuple[str, ...]
     address: str = ""
-    """Of the client, as the forwarding node saw it or its trusted proxy reported it."""
+    """The client's address, as seen by the forwarding node or its trusted proxy."""
 
 
 class ForwardedRequest(PeerMessage):
     name: str
-    """Of the API operation or stream."""
+    """Name of the API operation or stream."""
     request: dict[str, Any]
     caller: ForwardedCaller
 
 
 class ForwardedResponse(PeerMessage):
-    """Has one of the two."""
+    """Holds either a response or an error."""
 
     answer: dict[str, Any] | None = None
     problem: dict[str, Any] | None = None

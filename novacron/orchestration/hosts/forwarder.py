@@ -1,7 +1,7 @@
-"""Passing a call on to the node that it is about.
+"""Forwards an API call to the node that owns its subject.
 
-Only what an authenticated caller asked this node for is passed on, with who that is, his role and what
-he is narrowed to. The other node judges him anew, and puts on record what it does.
+Only requests of authenticated callers are forwarded, with the caller's identity, role and resource
+scope. The target node authorises the call again and audits it.
 """
 
 from __future__ import annotations
@@ -52,18 +52,14 @@ if TYPE_CHECKING:
     from novacron.orchestration.vms.trash.service import Trash
 
 ANSWER_WITHIN: Final = 28.0
-"""Seconds for what lasts no longer by itself: less than ``api.request_timeout``, so that the caller hears
-which node did not answer."""
+"""Shorter than ``api.request_timeout``, so that the caller learns which node timed out."""
 AT_ONCE: Final = 32
-"""Calls under way to one node: half of what a session takes, which moves and others need as well."""
+"""Concurrent calls per node: half a session's limit, leaving room for migrations and others."""
 HELD_AT_ONCE: Final = 24
-"""With more calls under way to a node, those that wait for news poll instead: followers must leave room for
-other calls, such as the one that cancels their task."""
+"""Above this many calls to a node, long polls become short ones, leaving room for e.g. a cancel."""
 POLL_INTERVAL_SECONDS: Final = 0.5
 WINDOW: Final = 4 * MIB
-"""Bytes on their way in a stream."""
 _TASKS: Final = 4096
-"""Tasks of which it is known where they are."""
 
 _BY_STATUS: Final[dict[int, type[NovaCronError]]] = {
     403: DeniedError,
@@ -77,7 +73,7 @@ _BY_STATUS: Final[dict[int, type[NovaCronError]]] = {
 
 
 class PeerUnansweredError(VmUnresponsiveError, UnansweredError):
-    """Another node got a call, or may have, and did not answer."""
+    """A peer may have received a call but did not respond."""
 
 
 class Forwarder:
@@ -100,12 +96,10 @@ class Forwarder:
         self._turns: dict[str, trio.CapacityLimiter] = {}
 
     async def owner(self, request: BaseModel, principal: Principal, node: str = "") -> Node | None:
-        """The node that *request* is about; None: this one, also where nothing says another.
+        """Return the node that should handle *request*, or None for this node (the default).
 
-        Args:
-          node: The one that the caller named.
-
-        Raises VmError: there is no such node, or it is not clear which has the machine.
+        *node* is the caller's explicit choice. Raises VmError if it is unknown or the VM is
+        ambiguous.
         """
         if node:
             found = self._neighbours.find(node)
@@ -139,14 +133,11 @@ class Forwarder:
         *,
         lasts: float = 0.0,
     ) -> JsonObject:
-        """Call the *operation* of that name on *node*.
-
-        Args:
-          lasts: Seconds that it may take beyond what any may.
+        """Forward an API *operation* to *node*, adding *extra_seconds* to the timeout.
 
         Raises:
-          PeerUnansweredError: no answer. It may have been done.
-          NovaCronError: as it would here.
+          PeerUnansweredError: No response; the operation may have been carried out.
+          NovaCronError: The operation's own error.
         """
         limiter = self._turns.setdefault(node.id, trio.CapacityLimiter(AT_ONCE))
         if limiter.borrowed_tokens >= HELD_AT_ONCE and (wait := getattr(request, "wait", 0)):
@@ -164,14 +155,14 @@ class Forwarder:
     async def ask_each(
         self, operation: str, request: BaseModel, principal: Principal
     ) -> list[tuple[Node, JsonObject]]:
-        """Call *operation* on all other nodes; return the answers that arrive within a second."""
+        """Call *operation* on all other nodes; return the responses that arrive within a second."""
         found, _ = await self.gather(operation, request, principal)
         return found
 
     async def gather(
         self, operation: str, request: BaseModel, principal: Principal
     ) -> tuple[list[tuple[Node, JsonObject]], list[MissingNode]]:
-        """As :meth:`ask_each`; also return the nodes that gave no answer, by name."""
+        """Call *operation* on all other nodes; return the responses and the nodes without one."""
         found: list[tuple[Node, JsonObject]] = []
         missing: list[MissingNode] = []
 
@@ -195,7 +186,7 @@ class Forwarder:
         principal: Principal,
         timeout_seconds: float,
     ) -> JsonObject | MissingNode:
-        """The answer of *node*, or why there is none. A node that is known to be down is not waited for."""
+        """Return *node*'s response, or why there is none. Fails fast if the node is known down."""
         if why := self._neighbours.why_down(node.id):
             return MissingNode(node, "unreachable", why)
         with trio.move_on_after(timeout_seconds):
@@ -208,7 +199,7 @@ class Forwarder:
     async def open(
         self, node: Node, stream: str, request: BaseModel, principal: Principal
     ) -> ByteStream:
-        """The *stream* of that name on *node*. Raises as :meth:`ask`."""
+        """Open an API *stream* on *node*. Raises the same errors as :meth:`forward`."""
         said = await self._ask(node, STREAM, _call(stream, request, principal), ANSWER_WITHIN)
         return await self._peers.open_stream(node.id, str(said["service"]), WINDOW)
 
@@ -225,15 +216,15 @@ class Forwarder:
             )
         except UnknownRequestError as exc:
             raise VmUnavailableError(
-                f"{node.name} takes no calls from other nodes",
+                f"{node.name} does not accept forwarded calls",
                 why=exc.why,
-                remedy="upgrade it, or ask it itself: run the command there, or with --address",
+                remedy="upgrade that node, or run the command on it directly or with --address",
             ) from exc
         except NetworkError as exc:
             raise PeerUnansweredError(
-                f"{node.name} did not answer",
+                f"{node.name} did not respond",
                 why=str(exc),
-                remedy="it may have done what it was asked for; `novacron nodes` says who sees it",
+                remedy="check whether the operation took effect; `novacron nodes` shows which peers reach that node",
             ) from exc
         if response.problem is not None:
             raise error_of(response.problem)
@@ -248,26 +239,26 @@ class Forwarder:
             self._tasks.popitem(last=False)
 
     async def owner_of_task(self, reference: str, principal: Principal) -> Node | None:
-        """The other node that has the task; None: this one, or none.
+        """Return the other node that has a task, or None if it is local or unknown.
 
-        Raises VmUnresponsiveError: *reference* is a whole id, and a node that cannot be asked may have it.
+        Raises VmUnresponsiveError if *reference* is a full id that an unreachable node may have.
         """
         if self._own_tasks.has(reference) or not self._peers.all():
             return None
         if reference in self._tasks:
             return self._tasks[reference]
-        # This node has restarted meanwhile, or another one was asked for it.
+        # This node has restarted since, or the task was submitted through another node.
         from novacron.orchestration.requests import WatchTask
 
         found, missing = await self.gather("task.read", WatchTask(task=reference), principal)
         for node, task in found:
             self._remember(task["id"], node)
         silent = [one.node.name for one in missing if not one.refused]
-        # A program must try again, and not conclude that its task is gone. A short id may be a typo.
+        # A client must retry rather than conclude that its task is gone. A short id may be a typo.
         if silent and not found and len(reference) == ID_LENGTH:
             raise VmUnresponsiveError(
                 f"cannot find task {reference}",
-                why=f"no node that answers has it, and {', '.join(silent)} cannot be asked",
+                why=f"no reachable node has the task; unreachable: {', '.join(silent)}",
                 remedy="try again; `novacron nodes` shows which nodes are up",
             )
         return found[0][0] if found else None
@@ -276,7 +267,7 @@ class Forwarder:
 def _call(name: str, request: BaseModel, principal: Principal) -> ForwardedRequest:
     return ForwardedRequest(
         name=name,
-        # What the caller left out is the other node's to fill in: its release may have other defaults.
+        # The target fills in omitted fields: its release may have different defaults.
         request=request.model_dump(mode="json", exclude_unset=True),
         caller=ForwardedCaller(
             kind=principal.kind,
@@ -289,7 +280,7 @@ def _call(name: str, request: BaseModel, principal: Principal) -> ForwardedReque
 
 
 def error_of(told: Mapping[str, Any]) -> NovaCronError:
-    """The other node's error, as a local exception."""
+    """Convert another node's error response to a local exception."""
     code = str(told["code"])
     known = code in KINDS and told["status"] in _BY_STATUS
     kind = KINDS[code] if known else _kind(int(told["status"]), code)
@@ -300,6 +291,6 @@ def error_of(told: Mapping[str, Any]) -> NovaCronError:
 
 @lru_cache(maxsize=64)
 def _kind(status: int, code: str) -> type[NovaCronError]:
-    """The error that has this *status*, with the *code* that the other node gave it."""
+    """Return an exception class for an HTTP *status* and a peer's error *code*."""
     base = _BY_STATUS.get(status, RemoteProtocolError)
     return type(base.__name__, (VmError, base), {"code": code})

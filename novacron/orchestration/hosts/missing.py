@@ -1,4 +1,4 @@
-"""Nodes whose part of a cluster-wide answer is missing, and why."""
+"""Nodes that are missing from a cluster-wide response, and why."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ class MissingNode(Record):
     reason: Literal["unreachable", "older", "failed"]
     why: str
     refused: bool = False
-    """Whether asking again would get the same error, as for something that the node does not have."""
+    """Whether a retry would get the same error, e.g. for an object that the node lacks."""
 
     def view(self) -> JsonObject:
         return {
@@ -31,14 +31,14 @@ class MissingNode(Record):
 
 
 def timed_out(node: Node, timeout_seconds: float) -> MissingNode:
-    return MissingNode(node, "unreachable", f"no answer within {timeout_seconds:g} s")
+    return MissingNode(node, "unreachable", f"no response within {timeout_seconds:g} s")
 
 
 def missing_after(node: Node, error: NovaCronError) -> MissingNode:
-    """*node* is missing because asking it raised *error*."""
+    """Describe a *node* as missing from a response because the call raised *error*."""
     if error.code == _UNKNOWN_OPERATION:
         return MissingNode(
-            node, "older", "its release cannot answer this; upgrade it", refused=True
+            node, "older", "the node's release lacks this operation; upgrade it", refused=True
         )
     if isinstance(error, VmUnresponsiveError) or isinstance(error.__cause__, UnknownRequestError):
         return MissingNode(node, "unreachable", error.why or error.what)

@@ -1,8 +1,9 @@
-"""A VM's name means one VM in the cluster: the collection ``vm-names``.
+"""Keeps VM names unique across the cluster, using the ``vm-names`` collection.
 
-A name is reserved by a commit. Each node keeps its own entries equal to its inventory, in the background, so an
-entry may be outdated: before one refuses anything, the nodes are asked. It counts by itself only for a node that
-does not answer, and only while the catalog has the VM. Without a quorum, asking is all there is.
+A commit reserves a name. Each node reconciles its entries with its inventory in the background, so
+an entry may be stale, and the nodes are queried before it causes a refusal. An entry alone counts
+only for an unreachable node, and only while the catalog has the VM. Without a quorum, the queries
+are the only check.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ if TYPE_CHECKING:
 log = logging.getLogger("novacron.orchestration")
 
 RESERVE_SECONDS: Final = 3.0
-"""For a commit, and again for a node that wants the same name at the same time. An election takes 1 to 3."""
+"""Timeout for a commit, and for a race with another node. An election takes 1 to 3 s."""
 RETRY_SECONDS: Final = 0.05
 COMMIT_ATTEMPTS: Final = 4
 
@@ -45,7 +46,7 @@ class Holder(SharedRecord):
 
 class VmName(SharedRecord):
     vms: dict[str, Holder]
-    """By id. Several are duplicates, from an earlier release or a time without a quorum."""
+    """By VM id. Several entries are duplicates from an earlier release or a loss of quorum."""
 
 
 VM_NAMES: Final = Collection("vm-names", VmName)
@@ -53,12 +54,12 @@ VM_NAMES: Final = Collection("vm-names", VmName)
 
 
 class _Claim(Record):
-    """A VM of another node that has a name."""
+    """A claim to a name by a VM on another node."""
 
     vm_id: str
     node: Node
     state: Literal["exists", "reserving", "silent", "missing"]
-    """silent: its node does not answer. missing: its node has lost its record, and it can be recovered."""
+    """silent: the node is unreachable. missing: the node lost the record; the VM is recoverable."""
 
 
 class NameRegistry:
@@ -74,14 +75,14 @@ class NameRegistry:
         self._own = Holder(node=neighbours.own.id, node_name=neighbours.own.name)
         self._service: Service | None = None
         self._arrived: dict[str, set[str]] = {}
-        """By key, the VMs whose entries this node takes from other nodes. It does so once: two nodes have one
-        VM on record while the old one has not heard of a fail-over, and would take turns for ever."""
+        """By key, the VMs whose entries this node takes over, once only: after a fail-over two
+        nodes may have the same VM on record, and would overwrite each other forever."""
         self._released: set[tuple[str, str]] = set()
-        """Node and VM of the names that were released here, although that node's last report shows them."""
+        """Node and VM ids of names released here that the node's last report still shows."""
         self._missing: set[str] = set()
         """Ids of the VMs that are in the catalog, but not on their node."""
 
-    # --- Giving a name -------------------------------------------------------------------------------
+    # --- Reserving --- -------------------------------------------------------------------------------
 
     async def check(self, name: str, vm_id: str) -> None:
         for claim in await self._claims(name, self._known(name)) if self._suspects(name) else ():
@@ -96,11 +97,11 @@ class NameRegistry:
             except VmConflictError:
                 raise
             except NovaCronError as exc:
-                log.warning("the name is checked without a quorum: %s", exc, extra={"vm": name})
+                log.warning("checking the VM name without a quorum: %s", exc, extra={"vm": name})
         await self._agree(name, vm_id)
 
     async def _commit(self, name: str, vm_id: str) -> bool:
-        """False: the record keeps changing."""
+        """Reserve a VM name in the cluster state. Return False if the record keeps changing."""
         assert self._service is not None
         collections, key = self._service.collections, name.lower()
         own = VM_NAMES.put(key, VmName(vms={vm_id: self._own}))
@@ -108,7 +109,7 @@ class NameRegistry:
         for _ in range(COMMIT_ATTEMPTS):
             if record is not None or self._suspects(name):
                 for claim in await self._claims(name, record):
-                    # One that has not won a commit either has to win this race.
+                    # A rival that has not committed yet must also win this race.
                     if claim.state != "reserving" or (record and claim.vm_id in record.vms):
                         raise _taken(name, claim)
             expected = [VM_NAMES.expect(key, revision)]
@@ -118,8 +119,11 @@ class NameRegistry:
         return False
 
     async def _agree(self, name: str, vm_id: str) -> None:
-        """Without a commit. Of two nodes that want a name at once at least one hears of the other: the
-        higher id gives way, and the lower one waits to see whether it did."""
+        """Reserve a VM name without a quorum, by querying the peers.
+
+        In a race, at least one node sees the other: the higher VM id yields, and the lower one
+        waits.
+        """
         deadline = trio.current_time() + RESERVE_SECONDS
         while claims := await self._claims(name, self._known(name)):
             for claim in claims:
@@ -129,11 +133,9 @@ class NameRegistry:
             await trio.sleep(RETRY_SECONDS)
 
     async def release(self, name: str) -> JsonObject:
-        """Free a name that a VM of an unreachable node has. The VM stays, and is a duplicate if it returns.
+        """Release the name of a VM on an unreachable node; the VM is a duplicate if it returns.
 
-        Raises:
-          VmNotFoundError: no VM has the name.
-          VmConflictError: only VMs of nodes that answer have it.
+        Raises VmNotFoundError if no VM has the name, VmConflictError if its node is reachable.
         """
         claims = await self._claims(name, self._known(name))
         silent = {claim.vm_id: claim.node for claim in claims if claim.state == "silent"}
@@ -143,11 +145,11 @@ class NameRegistry:
             node = claims[0].node if claims else self._neighbours.own
             raise VmConflictError(
                 f"cannot release the name {name}",
-                why=f"a VM on {node.name} has it, and that node answers",
+                why=f"a VM on {node.name} has the name, and that node is up",
                 remedy=f"rename or delete the VM: novacron vm rename {name} NEW",
             )
         if not silent:
-            raise VmNotFoundError(f"cannot release the name {name}", why="no VM has it")
+            raise VmNotFoundError(f"cannot release the name {name}", why="no VM has this name")
 
         def without_silent(old: VmName | None) -> VmName | None:
             kept = {} if old is None else old.vms
@@ -169,10 +171,10 @@ class NameRegistry:
                 collections.publish(VM_NAMES, key, without_silent)
         return {"name": name, "vms": [{"id": id, "node": one.name} for id, one in silent.items()]}
 
-    # --- Who has a name ------------------------------------------------------------------------------
+    # --- Name lookup -- ------------------------------------------------------------------------------
 
     async def check_unambiguous(self, name: str) -> None:
-        """Raises VmInvalidError: several VMs have the name, and not all are on this node."""
+        """Raise VmInvalidError if several VMs have the name and not all are on this node."""
         vms = [(vm.id, name, self._own.node_name) for vm in self._inventory.named(name)]
         suspects = self._suspects(name)
         if suspects and len(vms) + len(suspects) > 1:
@@ -182,8 +184,10 @@ class NameRegistry:
                 raise ambiguous_name(name, vms)
 
     def still_has_name(self, silent: Neighbour, vm_id: str, name: str) -> bool:
-        """Whether the last report of a node that does not answer still holds: since then the VM may have
-        failed over and been deleted, or its name released."""
+        """Return whether a VM in an unreachable node's last report still holds its name.
+
+        The VM may since have failed over and been deleted, or its name been released.
+        """
         if self._has_quorum() and silent.host is not None and silent.host.reserves_names:
             record = self._known(name)
             holder = record.vms.get(vm_id) if record else None
@@ -191,8 +195,10 @@ class NameRegistry:
         return (silent.node.id, vm_id) not in self._released
 
     def _counts(self, vm_id: str, holder: Holder) -> bool:
-        """Whether an entry keeps its name although its node does not confirm it. A VM that is not in the
-        catalog was deleted or forgotten, or never created; unless its node is only slow to publish it."""
+        """Return whether an entry keeps its name without confirmation from its node.
+
+        A VM missing from the catalog no longer exists, unless its node is just slow to publish it.
+        """
         if (
             self._service is None
             or holder.node == self._own.node
@@ -202,8 +208,7 @@ class NameRegistry:
         return vm_id in self._service.collections.view(VMS) or holder.node in self._peers.sees()
 
     def _suspects(self, name: str) -> set[str]:
-        """Ids of the VMs of other nodes that may have the name, without asking anybody. Nodes of earlier
-        releases, and those without a quorum, have only their reports."""
+        """Return the ids of remote VMs that may have the name, from cached entries and reports."""
         record = self._known(name)
         found = {id for id, one in record.vms.items() if self._counts(id, one)} if record else set()
         found.update(self._missing_claims(name))
@@ -222,7 +227,7 @@ class NameRegistry:
         }
 
     async def _claims(self, name: str, record: VmName | None) -> list[_Claim]:
-        """Asks all nodes, since the VM of an entry may have moved on."""
+        """Query all nodes for claims to a name, since an entry's VM may have moved."""
         search = await self._neighbours.search(name)
         self._released = {pair for pair in self._released if pair[0] not in search.answered}
         claims = self._missing_claims(name)
@@ -258,7 +263,7 @@ class NameRegistry:
     # --- This node's entries -------------------------------------------------------------------------
 
     async def run(self, service: Service) -> None:
-        """Call once the inventory is read."""
+        """Keep this node's name entries in sync. Call after the inventory is loaded."""
         collections = service.collections
         self._service = service
         collections.subscribe(VM_NAMES, self.reconcile)
@@ -286,7 +291,7 @@ class NameRegistry:
             self._service.collections.publish(VM_NAMES, key, partial(self._reconciled, key))
 
     def _reconciled(self, key: str, old: VmName | None) -> VmName | None:
-        """*old* with this node's entries as they should be."""
+        """Return the name record *old* with this node's entries brought up to date."""
         reserved, arrived = self._names.reserved_for(key), self._arrived.get(key, ())
         vms = {
             id: holder
@@ -324,7 +329,7 @@ class NameRegistry:
 
 
 def _is_here(vm: Vm) -> bool:
-    """Until a migration ends, the name stays with its source."""
+    """Return whether a VM's name belongs to this node: a migration's source keeps it."""
     return vm.move is None or vm.move.state != "arriving"
 
 
@@ -335,18 +340,17 @@ def _with(old: VmName | None, vms: dict[str, Holder]) -> VmName | None:
 
 
 def _taken(name: str, claim: _Claim) -> VmConflictError:
-    what, node = f"there is a virtual machine {name} already", claim.node.name
+    what, node = f"VM {name} already exists", claim.node.name
     if claim.state == "missing":
         return VmConflictError(
             what,
-            why=f"{node} has lost its record, but it can be recovered",
+            why=f"{node} has lost the VM's record, but the VM can be recovered",
             remedy=f"choose another name, or free this one: novacron vm recover {name} --forget",
         )
     if claim.state != "silent":
-        return VmConflictError(what, why=f"{node} has it", remedy="choose another name")
+        return VmConflictError(what, why=f"the VM is on {node}", remedy="choose another name")
     return VmConflictError(
         what,
-        why=f"{node} has it, and does not answer",
-        remedy=f"choose another name, see `novacron vm show {name}` for how to bring it back, or free "
-        f"the name: novacron vm release-name {name}",
+        why=f"the VM is on {node}, which is unreachable",
+        remedy=f"choose another name, see `novacron vm show {name}` for how to recover the VM, or release the name: novacron vm release-name {name}",
     )

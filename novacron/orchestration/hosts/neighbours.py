@@ -1,7 +1,7 @@
-"""The other hosts of the cluster, and where a machine is.
+"""Tracks the cluster's other hosts and locates VMs.
 
-The node that a machine is on is the truth about it. So the others are asked when it matters. In between, and when
-they do not answer, their reports count, which come by gossip; nodes that send none are asked now and then.
+A VM's node is the authority on it, so peers are queried when it matters. Otherwise, and when they
+do not respond, their gossiped reports apply; nodes that send none are polled.
 """
 
 from __future__ import annotations
@@ -27,45 +27,40 @@ from novacron.record import Record
 from novacron.vm.errors import VmInvalidError, VmNotFoundError, VmUnresponsiveError
 
 PATIENCE: Final = 1.0
-"""Seconds that a look at all takes at most."""
 SHORT_PATIENCE: Final = 0.3
-"""The same for a node that did not answer the last time and has no session: it is not to slow every
-command down."""
+"""For a node that missed the last query and has no session, so that commands stay fast."""
 LONG_PATIENCE: Final = 5.0
-"""The same where nobody waits for it."""
 EVERY: Final = 15.0
-"""Seconds between two looks that nobody asked for, so that something is known of a node that fails."""
+"""Background polling keeps a last known state for a node that fails."""
 START_SECONDS: Final = 60.0
-"""For so long after its start, this node expects to hear of the others' VMs."""
+"""For this long after its start, the node may not know the VMs of all peers."""
 BEFORE: Final = "0.1.0"
-"""The last release whose nodes know nothing of this."""
+"""The last release without host reports."""
 
 State = Literal["answers", "silent", "older"]
 STATUS: Final[dict[State, str]] = {"answers": "up", "silent": "unknown", "older": "older"}
-"""The fields of a host's status that callers see."""
+"""The status that the API shows for each state."""
 NODES: Final = Gauge(
     "novacron_cluster_nodes",
-    "Other nodes of the cluster. up: they answer this one. unknown: they do not, and others may see them. older: "
-    "their release tells nothing of their machines.",
+    "Other nodes of the cluster, by status. up: reachable from this node. unknown: unreachable from this node, though others may reach them. older: their release does not report VMs.",
     ("status",),
 )
 
 
 class Neighbour(Record):
-    """Another node, as far as it is known."""
+    """The last known state of another node."""
 
     node: Node
     state: State
     why: str = ""
-    """Why nothing is known now; else empty."""
+    """Why there is no current report; otherwise empty."""
     heard_at: float | None = None
-    """When it answered last, in seconds since the epoch; None: never since this node started."""
+    """Time of the last response, in seconds since the epoch; None if none since startup."""
     host: HostStatus | None = None
-    """As it said last."""
     machines: VmList = VmList()
-    """In short, as it said last."""
+    """VM summaries from the last report."""
     number: int = 0
-    """The version of this list, which grows when something changes there."""
+    """Version of the VM list; increases with every change."""
 
     @property
     def status(self) -> str:
@@ -73,33 +68,30 @@ class Neighbour(Record):
 
 
 class Search(Record):
-    """What the other nodes have under a name or id."""
+    """The VMs on other nodes that match a name or id."""
 
     found: Mapping[str, tuple[Neighbour, str]]
-    """Node and name by VM id; from its last report where a node does not answer."""
+    """Node and name by VM id; from the last report if a node is unreachable."""
     reserving: Mapping[str, Node]
-    """The nodes that are giving the name to a VM, by its id."""
+    """The nodes that are reserving the name, by VM id."""
     answered: Collection[str]
-    """Ids of nodes."""
+    """Ids of the nodes that responded."""
 
 
 class _Report(Record):
     """A node's report by gossip, with all its VMs."""
 
     host: HostStatus | str
-    """Or why it is invalid."""
+    """The host's status, or why it is invalid."""
     number: int
     vms: VmList
 
 
 Answer = HostReport | Room | NovaCronError
-"""A node's answer, or the reason why there is none."""
 
 
 class Neighbours:
-    """Args:
-    report: Reports on this node's host and VMs.
-    """
+    """Queries the other nodes and caches their reports. *report* builds this node's own."""
 
     def __init__(
         self, own: Node, peers: Peers, report: Callable[[HostQuery], Awaitable[HostReport]]
@@ -109,12 +101,12 @@ class Neighbours:
         self._report = report
         self._known: dict[str, Neighbour] = {}
         self._reports: dict[str, _Report] = {}
-        """The last of each node that has come by gossip."""
+        """The last gossiped report of each node."""
         self._started_at = time.monotonic()
         HOST_READ.serve(peers, self._answer)
 
     async def run(self) -> None:
-        """Keep in mind what the others are like."""
+        """Poll the other nodes in the background to keep their cached state current."""
         while True:
             seen = self._peers.sees()
             questions: dict[str, HostQuery] = {}
@@ -124,14 +116,14 @@ class Neighbours:
                 if one.state == "answers" and id in seen and reported == one.number:
                     self._known[id] = one._replace(heard_at=time.time())
                 else:
-                    # The reports bring what changes without an event.
+                    # Gossip carries the changes that raise no event.
                     changes_only = True if id in self._reports else None
                     questions[id] = HostQuery(number=one.number or None, changes_only=changes_only)
             await self._look(LONG_PATIENCE, questions)
             await trio.sleep(EVERY)
 
     def hear(self, id: str, report: HostReport | None) -> None:
-        """Take what a node says of itself unasked, perhaps by way of others; None: it says nothing any more."""
+        """Store a node's gossiped report; None withdraws it."""
         if report is None:
             self._reports.pop(id, None)
             return
@@ -145,37 +137,36 @@ class Neighbours:
             return
         before, report = self._known.get(id, Neighbour(node, "silent")), self._reports[id]
         if report.number < before.number:
-            # An answer was quicker.
+            # A direct response was newer.
             return
         one = self._reported(node, report)
         if id not in self._peers.sees():
-            why = before.why or "there is no session with it"
+            why = before.why or "no session with the node"
             one = one._replace(state="silent", why=why, heard_at=before.heard_at)
         self._known[id] = one
 
     def known(self) -> Sequence[Neighbour]:
-        """The others as they were heard of last, by name. Waits for nobody."""
+        """Return the last known state of the other nodes, sorted by name, without querying them."""
         found = [
-            self._known.get(node.id, Neighbour(node, "silent", "it was not asked yet"))
+            self._known.get(node.id, Neighbour(node, "silent", "not queried yet"))
             for node in self._peers.all()
         ]
         return sorted(found, key=lambda one: (one.node.name.lower(), one.node.id))
 
     def why_down(self, id: str) -> str:
-        """Why asking this node is pointless: it failed to answer, and has no session. Else empty."""
+        """Return why a node is known to be down (no response, no session), or an empty string."""
         one = self._known.get(id)
         if one is None or one.state != "silent" or id in self._peers.sees():
             return ""
-        return one.why or "there is no session with it"
+        return one.why or "no session with the node"
 
     async def look(self, patience: float = PATIENCE) -> Sequence[Neighbour]:
-        """The same once all have answered, or *patience* is over."""
+        """Query all other nodes and return their state, waiting at most *timeout_seconds*."""
         await self._look(patience, {node.id: HostQuery() for node in self._peers.all()})
         return self.known()
 
     async def look_for_changes(self) -> Sequence[Neighbour]:
-        """As :meth:`look`, at a cost that does not grow with the VMs. Each is as of its last event, so
-        figures such as its uptime are old."""
+        """Query all other nodes for changed VMs only; figures such as uptime may be stale."""
         questions = {
             one.node.id: HostQuery(number=one.number or None, changes_only=True)
             for one in self.known()
@@ -185,7 +176,7 @@ class Neighbours:
 
     async def _look(self, patience: float, questions: Mapping[str, HostQuery]) -> None:
         earlier = dict(self._reports)
-        # An answer builds on the version that was asked with, whatever comes meanwhile.
+        # A delta applies to the version that was requested, whatever arrives meanwhile.
         lists = {id: one.machines for id, one in self._known.items()}
         answers = await self._ask_all(questions, patience)
         self._known = {
@@ -196,7 +187,7 @@ class Neighbours:
             if node.id in answers or node.id in self._known
         }
         for id, one in self._known.items():
-            # What has come while the slowest was waited for may be newer than an answer.
+            # Gossip that arrived during the wait may be newer than a response.
             report = self._reports.get(id)
             if report and report is not earlier.get(id) and report.number > one.number:
                 self._take_report(id)
@@ -223,7 +214,7 @@ class Neighbours:
         return Neighbour(node, "answers", "", time.time(), report.host, report.vms, report.number)
 
     async def _ask_about(self, unheard: Sequence[str]) -> None:
-        """Ask the others about nodes that have not answered since this one started."""
+        """Ask reachable peers about the nodes that have not responded since this one started."""
         others = [id for id, one in self._known.items() if one.state == "answers"]
         question = HostQuery(about=tuple(unheard))
         answers = await self._ask_all(dict.fromkeys(others, question), SHORT_PATIENCE)
@@ -257,7 +248,7 @@ class Neighbours:
     async def _ask_all(
         self, questions: Mapping[str, HostQuery], patience: float
     ) -> dict[str, Answer]:
-        """The answers that arrive within *patience*, by node id."""
+        """Query nodes concurrently; return each one's response or error, by node id."""
         answers: dict[str, Answer] = {}
         seen = self._peers.sees()
 
@@ -265,7 +256,7 @@ class Neighbours:
             before = self._known.get(id)
             gone = before is not None and before.state == "silent" and id not in seen
             within = min(patience, SHORT_PATIENCE) if gone and patience <= PATIENCE else patience
-            answers[id] = VmUnresponsiveError(f"it did not answer within {within:g} s")
+            answers[id] = VmUnresponsiveError(f"no response within {within:g} s")
             with trio.move_on_after(within):
                 try:
                     answers[id] = await self._ask(id, question)
@@ -281,28 +272,26 @@ class Neighbours:
         try:
             return await HOST_READ.call(self._peers, id, question)
         except UnknownRequestError:
-            # One that starts knows neither.
+            # A node that is still starting serves neither call.
             return await ROOM.call(self._peers, id, Empty())
 
     def find(self, reference: str) -> Node:
-        """The node of that name or id, or whose id begins so; maybe this one.
+        """Return the node, possibly this one, with that name, id or id prefix.
 
-        Raises:
-          VmNotFoundError: none is known.
-          VmInvalidError: several are meant.
+        Raises VmNotFoundError if none matches, VmInvalidError if several do.
         """
         return find_node([self.own, *self._peers.all()], reference)
 
-    # --- Where a machine is ----------------------------------------------------------------------
+    # --- Locating VMs ------ ----------------------------------------------------------------------
 
     async def search(self, reference: str) -> Search:
-        """Ask all nodes for the VMs that *reference* may mean."""
+        """Query all nodes for the VMs that match a name or id."""
         answers = await self._ask_all(
             {node.id: HostQuery(find=reference) for node in self._peers.all()}, PATIENCE
         )
         found: dict[str, tuple[Neighbour, str]] = {}
         reserving, answered = {}, set()
-        # One that moves may be on two; the one that answers counts.
+        # A migrating VM may be on two nodes; the one that responds wins.
         asked = [one for one in self.known() if one.node.id in answers]
         for one in sorted(
             asked, key=lambda one: not isinstance(answers[one.node.id], NovaCronError)
@@ -326,19 +315,18 @@ class Neighbours:
         reference: str,
         still_has_name: Callable[[Neighbour, str, str], bool] = lambda *_: True,
     ) -> Neighbour | None:
-        """The node that has the machine *reference*; None: nobody has one that is called anything like it.
+        """Return the node that has the VM *reference*, or None if no VM has a similar name.
 
         Args:
-          still_has_name: Whether the VM with this id and name, of a node that does not answer, competes with
-            others of its name.
+          still_has_name: Whether a VM (id, name) on an unreachable node still holds its name.
 
         Raises:
-          VmNotFoundError: none has it that can be asked.
-          VmInvalidError: several have one of that name.
-          VmUnresponsiveError: one had it and does not answer, or has not answered yet after this one's start.
+          VmNotFoundError: No reachable node has the VM.
+          VmInvalidError: The name is ambiguous.
+          VmUnresponsiveError: The VM's node is unreachable, or this node has only just started.
         """
         for one in self.known():
-            # By its whole id there is nothing to compare, and it may be asked for often.
+            # A full id is unambiguous, so skip the search on this frequent path.
             if one.state == "answers" and one.machines.get(reference) is not None:
                 return one
         search = await self.search(reference)
@@ -356,7 +344,7 @@ class Neighbours:
             if unheard and time.monotonic() - self._started_at < START_SECONDS:
                 # A client that waits out a restart must not conclude that its VM is deleted.
                 raise VmUnresponsiveError(
-                    f"cannot find the VM {reference} yet",
+                    f"cannot find VM {reference} yet",
                     why=f"this node has just started, and has not heard from {', '.join(unheard)}",
                     remedy="try again; `novacron nodes` shows which nodes are up",
                 )
@@ -367,16 +355,16 @@ class Neighbours:
             raise ambiguous_name(reference, vms)
         [(one, name)] = found.values()
         if one.state != "answers" and one.node.id not in self._peers.sees():
-            # One that is busy and has a session is asked all the same: that takes its time.
+            # A busy node with a session still gets the call, which has a longer timeout.
             raise VmUnresponsiveError(
-                f"{name} is on {one.node.name}, which does not answer",
+                f"{name} is on {one.node.name}, which is unreachable",
                 why=one.why,
-                remedy="`novacron nodes` says who sees that node",
+                remedy="check which peers reach that node with `novacron nodes`",
             )
         return one
 
     def _check_unknown(self, reference: str, mute: Sequence[str]) -> None:
-        """Return where this node can say as well that there is no such machine."""
+        """Raise VmNotFoundError if there is a similar name or an unreachable node to mention."""
         names = {
             vm["name"].lower(): f"{vm['name']} on {one.node.name}"
             for one in self.known()
@@ -385,18 +373,16 @@ class Neighbours:
         near = difflib.get_close_matches(reference.lower(), names, 1)
         if near or mute:
             raise VmNotFoundError(
-                f"there is no virtual machine {reference}",
-                why=f"neither here nor on the nodes that answer; {', '.join(mute)} cannot be asked"
-                if mute
-                else "",
-                remedy=f"did you mean {names[near[0]]}? `novacron vm list` shows all"
+                f"VM {reference} not found",
+                why=f"no reachable node has the VM; unreachable: {', '.join(mute)}" if mute else "",
+                remedy=f"did you mean {names[near[0]]}? List the VMs with `novacron vm list`"
                 if near
-                else "`novacron vm list` shows what there is",
+                else "list the VMs with `novacron vm list`",
             )
 
 
 def find_node(nodes: Sequence[Node], reference: str) -> Node:
-    """As :meth:`Neighbours.find`, among *nodes*."""
+    """Return the one of *nodes* with that name, id or id prefix."""
     wanted = reference.lower()
     found = (
         [node for node in nodes if node.id == wanted]
@@ -407,19 +393,19 @@ def find_node(nodes: Sequence[Node], reference: str) -> Node:
         return found[0]
     if found:
         raise VmInvalidError(
-            f"{reference} may be any of several nodes",
-            why=f"their ids are {', '.join(node.id for node in found)}",
-            remedy="give the beginning of its id",
+            f"ambiguous node reference {reference}",
+            why=f"the reference matches the ids {', '.join(node.id for node in found)}",
+            remedy="use a unique id prefix",
         )
     raise VmNotFoundError(
-        f"there is no node {reference}",
-        why=f"known are {', '.join(node.name for node in nodes)}",
-        remedy="`novacron nodes` lists them",
+        f"node {reference} not found",
+        why=f"the known nodes are {', '.join(node.name for node in nodes)}",
+        remedy="list the nodes with `novacron nodes`",
     )
 
 
 def is_meant(reference: str, machine: Mapping[str, str]) -> bool:
-    """Whether *reference* may be *machine*: its name, its id, or the beginning of that."""
+    """Return whether *reference* is the VM's name, id or id prefix."""
     wanted = reference.lower()
     return machine["name"].lower() == wanted or (
         len(wanted) >= SHORTEST and machine["id"].startswith(wanted)
@@ -427,7 +413,7 @@ def is_meant(reference: str, machine: Mapping[str, str]) -> bool:
 
 
 def _read(report: HostReport, vms: VmList) -> _Report:
-    """*vms*: the list that the changes in *report* build on."""
+    """Parse a host report, applying its changes to the list *vms*."""
     if report.vms is not None:
         vms = VmList(report.vms)
     elif report.changed or report.removed:
@@ -442,5 +428,5 @@ def _of_an_older_release(node: Node, room: Room) -> Neighbour:
     host = HostStatus(
         node.id, node.name, BEFORE, cordoned=room.cordoned, memory_limit_bytes=room.free_bytes
     )
-    why = f"its release, {BEFORE}, does not tell other nodes of its machines"
+    why = f"release {BEFORE} does not report its VMs to other nodes"
     return Neighbour(node, "older", why, time.time(), host)

@@ -1,4 +1,4 @@
-"""This node's report about its host and machines."""
+"""This node's report of its host and VMs."""
 
 from __future__ import annotations
 
@@ -34,16 +34,14 @@ from novacron.vm.storage.pools import Pool, Pools
 from novacron.vm.versions import SPEC_VERSION
 
 POOL_PATIENCE: Final = 0.2
-"""Seconds for a pool to say how full it is; past it what it said last is told. A network file system
-that hangs must not make the node seem gone."""
+"""After this, a pool's last known usage is reported: a hung mount must not make the node look down.
+"""
 
 _CPUINFO: Final = Path("/proc/cpuinfo")
 
 
 class OwnHost:
-    """Args:
-    mode: The network mode as it is now.
-    """
+    """Reports this host's status and VMs. *mode* returns the current network mode."""
 
     def __init__(
         self,
@@ -94,14 +92,14 @@ class OwnHost:
         return HostReport(host=host, number=number, vms=list(self._machines.list()))
 
     def vms(self) -> VmList:
-        """This node's VMs, each as of its last event."""
+        """Return this node's VMs, each as of its last event."""
         changes = self._changes(self._vms_number)
         self._vms = self._vms.updated(*changes) if changes else VmList(self._machines.list())
         self._vms_number = self._events.number
         return self._vms
 
     def _changes(self, number: int) -> tuple[Sequence[JsonObject], tuple[str, ...]] | None:
-        """The VMs with events since the version *number*, and the ids that are none here; None: not known."""
+        """Return the VMs changed and the ids removed since version *number*; None if unknown."""
         if self._events.lost(number - 1):
             return None
         ids: set[str] = set()

@@ -1,4 +1,4 @@
-"""Keeps a replica of each machine of this node that is to have one: where, when, and its removal."""
+"""Replicates local VMs: chooses the replica's node, schedules rounds and removes old replicas."""
 
 from __future__ import annotations
 
@@ -40,30 +40,28 @@ from novacron.vm.storage.pools import Pools, pools_of
 log = logging.getLogger("novacron.replication")
 
 LOOK: Final = 0.5
-"""Seconds between two looks at whether a round is due."""
 AGAIN: Final = 2.0
-"""Seconds before a round that failed is tried again; doubled up to :data:`LONGEST_AGAIN`."""
 LONGEST_AGAIN: Final = 60.0
 PATIENCE: Final = 300.0
-"""Seconds of failing rounds after which another node gets the replica: a reboot is not to cost a whole copy."""
+"""How long rounds may fail before the replica moves: a reboot must not cost a full copy."""
 PARALLEL: Final = 4
-"""Rounds at once, and as many first copies besides: these may take hours."""
+"""Initial copies, which may take hours, have a separate limit of the same size."""
 EVENT_WAIT_SECONDS: Final = 3600.0
 
 
 class _Rounds:
-    """How those of one machine go in this run of the node."""
+    """In-memory replication state of one VM."""
 
     def __init__(self) -> None:
         self.turn = trio.Lock()
         self.scope = trio.CancelScope()
         self.released = False
-        """Whether it is known that no round has left anything in QEMU."""
+        """Whether QEMU is known to hold no leftovers of a round."""
         self.began = -inf
-        """When the last good one did, by Trio's clock."""
+        """Start of the last successful round, by Trio's clock."""
         self.failing_since = inf
         self.failures: Counter[str] = Counter()
-        """Since the last good one, by the ids of the nodes."""
+        """Failures per node id since the last successful round."""
         self.not_before = -inf
 
 
@@ -103,7 +101,7 @@ class Replication:
         self._first_slots = trio.CapacityLimiter(PARALLEL)
 
     def open(self) -> None:
-        """Call once the status has been read."""
+        """Start serving replicas. Call after the replication status is loaded."""
         self._rounds = {id: _Rounds() for id in self._status.by_vm}
         self.replica_store.serve()
 
@@ -124,30 +122,30 @@ class Replication:
                 await trio.sleep(LOOK / 5)
                 changed = self._events.subjects_since(position, "vm") or self._machines
 
-    # --- What others ask ---------------------------------------------------------------------------
+    # --- Queries, hooks ---------------------------------------------------------------------------
 
     def holder(self, id: str) -> str:
-        """Id of the node that the machine could go on at; empty: there is none."""
+        """Return the id of the node with the VM's current replica, or an empty string."""
         return self._status.get(id).holder
 
     async def give_way(self, id: str) -> None:
-        """A task is about to work on the machine: cut its round, and make one as soon as the task has ended."""
+        """Abort the VM's replication round for a task, and run the next as soon as it ends."""
         rounds = self._rounds.get(id)
         if rounds is not None:
             rounds.scope.cancel()
             async with rounds.turn:
                 rounds.began = -inf
-                # A QEMU that hangs must still be possible to stop.
+                # A hung QEMU must remain stoppable.
                 with trio.move_on_after(START_DEADLINE), contextlib.suppress(*FAILURES):
                     await self._release(id, rounds)
 
     async def superseded(self, machine: Vm) -> None:
-        """Another node goes on with *machine* from its replica. Its QEMU here was killed."""
+        """Move a killed VM's disks to the trash after another node took over from its replica."""
         rounds = self._rounds.get(machine.id, _Rounds())
         rounds.scope.cancel()
         async with rounds.turn:
             if record := self._status.by_vm.get(machine.id):
-                # That node may not have made the replica its own yet: it is not told to remove it.
+                # That node may not have promoted the replica yet, so never ask it to remove it.
                 await self._status.save(
                     Replicated(id=machine.id, nodes=record.nodes - {record.holder})
                 )
@@ -204,27 +202,31 @@ class Replication:
                 rounds.released = False
                 await self._round(machine, node)
                 if self._status.errors.pop(id, ""):
-                    log.info("a replica is up to date again", extra={"vm": machine.name})
+                    log.info("replica is up to date again", extra={"vm": machine.name})
                 rounds.began, rounds.failing_since = began, inf
                 rounds.failures.clear()
         except FAILURES as exc:
             why = f"{node.name}: {reason(exc)}" if node.id else reason(exc)
             if why != self._status.errors.get(id):
-                log.warning("a replica falls behind: %s", why, extra={"vm": machine.name})
+                log.warning(
+                    "replication failed, the replica is falling behind: %s",
+                    why,
+                    extra={"vm": machine.name},
+                )
             pause = min(LONGEST_AGAIN, AGAIN * 2 ** min(rounds.failures.total(), 10))
             rounds.not_before = trio.current_time() + min(pause, machine.replicate_seconds)
             rounds.failures[node.id] += 1
             rounds.failing_since = min(rounds.failing_since, trio.current_time())
             self._status.errors[id] = why
         finally:
-            # Also when the node stops: QEMU would go on saving whatever the guest overwrites.
+            # Also on shutdown: QEMU would otherwise keep saving every block the guest overwrites.
             with trio.move_on_after(SOON, shield=True), contextlib.suppress(*FAILURES):
                 await self._release(id, rounds)
         if id in self._machines:
             self._events.publish("vm", id, machine.name, replica=self._status.view(machine))
 
     async def _check_holds(self, node: Node, vm: Vm) -> None:
-        """Raises VmUnavailableError: *node* runs too old a release to take *vm* over."""
+        """Raise VmUnavailableError if *node* runs too old a release to take *vm* over."""
         # A replica has no snapshots, so what only they use does not count.
         replica = vm.model_copy(update={"snapshots": ()})
         try:
@@ -257,7 +259,7 @@ class Replication:
         await self._status.save(record.model_copy(update=done))
 
     async def _take_inherited(self, vm: Vm, node: Node) -> None:
-        """A migrated VM is protected by the replica that it had, also during its first round here."""
+        """Record a migrated VM's existing replica, which protects it during its first round here."""
         state, record = self._status.inherited.pop(vm.id, None), self._status.get(vm.id)
         if state is not None and state.holder == node.id and not record.holder:
             known = state.model_dump() | {"holder_name": node.name}
@@ -272,12 +274,12 @@ class Replication:
             rounds.released = True
 
     async def _choose(self, machine: Vm, rounds: _Rounds) -> Node:
-        """The node that has the replica, or the best one for it. Raises VmUnavailableError: there is none."""
+        """Return the replica's node, or the best node for a new one. Raises VmUnavailableError."""
         nodes = {node.id: node for node in self._peers.all()}
         holder = nodes.get(self.holder(machine.id))
         if holder is not None and trio.current_time() < rounds.failing_since + PATIENCE:
             return holder
-        # The emptiest hosts first: the machine may have to run there.
+        # Prefer the emptiest hosts: the VM may have to run there.
         hosts = await fleet(map(host_of_neighbour, await self._neighbours.look()), 0.0)
         own = await self._own.status()
         decision = hosts.decide(need_of(machine, own, runs=True))
@@ -285,7 +287,7 @@ class Replication:
             decision = hosts.decide(need_of(machine, own, runs=False)._replace(apart=False))
         order = [candidate.host.id for candidate in decision.candidates]
         refusals = dict(decision.excluded)
-        # A decision names the best few alone, and the replica of a machine that has moved may be anywhere.
+        # A decision lists only the best few, but a migrated VM's replica may be on any node.
         order += sorted(nodes.keys() - set(order) - refusals.keys())
         held = {holder.id: True} if holder else {}
 
@@ -305,28 +307,28 @@ class Replication:
         if able := [id for id in (*order, *held) if id in held and id in nodes]:
             return nodes[min(able, key=lambda id: (rounds.failures[id], not held[id], load[id]))]
         raise VmUnavailableError(
-            f"no node takes a replica of {machine.name}",
+            f"no node can hold a replica of {machine.name}",
             why="; ".join(f"{one.name}: {refusals[id]}" for id, one in nodes.items())
-            or "there is no other node",
-            remedy="`novacron nodes` shows how they are",
+            or "the cluster has no other node",
+            remedy="check the nodes with `novacron nodes`",
         )
 
     # --- Removing ----------------------------------------------------------------------------------
 
     async def _retire(self, id: str) -> None:
-        """The machine is gone from here, or wants no replica any more."""
+        """Remove the replicas of a VM that has left this node or has replication disabled."""
         await self.give_way(id)
         await self._status.save(Replicated(id=id, nodes=self._status.get(id).nodes))
         if self._status.get(id).nodes & self._peers.sees().keys():
             for one in await self._neighbours.look():
                 for vm in one.machines:
                     if vm["id"] == id and vm.get("replica") and not vm["replica"]["node"]:
-                        # It has moved there, and that node builds on the replica that there is.
+                        # The VM migrated there, and that node reuses the existing replica.
                         return
         await self._remove_others(id)
 
     async def _remove_others(self, id: str) -> None:
-        """Have all but the holder remove what they have. Those that are away are told another time."""
+        """Remove the replica from all nodes but its holder; unreachable ones are retried later."""
         known, seen = {node.id for node in self._peers.all()}, self._peers.sees()
         if self.holder(id):
             await self.replica_store.remove(id)

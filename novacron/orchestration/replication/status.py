@@ -35,12 +35,12 @@ class ReplicationStatus:
         self.errors: dict[str, str] = {}
         """Why the last round failed, by VM id."""
         self.inherited: dict[str, ReplicaState] = {}
-        """What the former node of a migrated VM knew, by VM id. It counts once the holder confirms it: until
-        then that node may have the replica removed."""
+        """Replica state from a migrated VM's source, by VM id. Valid only once the holder confirms
+        it: until then the source may remove the replica."""
 
     async def open(self) -> None:
-        """Raises DatabaseError."""
-        # The VM's next round replaces one that is unreadable.
+        """Load the replication records. Raises DatabaseError."""
+        # The VM's next round replaces an unreadable record.
         records, _ = await load_records(self._records, KIND, Replicated, "replication")
         self.by_vm.update((record.id, record) for record in records)
 
@@ -63,7 +63,7 @@ class ReplicationStatus:
         if not vm.replicate_seconds:
             return None
         record = self.get(vm.id)
-        first = "" if record.holder else "its first copy is not whole yet"
+        first = "" if record.holder else "the initial copy is not complete yet"
         return {
             "node": record.holder_name or None,
             "copied_at": record.at,
