@@ -63,10 +63,9 @@ fi || true
 
 
 def check_user_data(data: bytes | str) -> str:
-    """User data as they are kept: text that cloud-init understands, or nothing.
+    """Validate cloud-init user data and return it as normalised text, possibly empty.
 
-    Raises:
-      VmInvalidError: cloud-init would silently ignore the data, or it is too large.
+    Raises VmInvalidError: cloud-init would silently ignore the data, or it is too large.
     """
     if isinstance(data, bytes) and data[:2] == b"\x1f\x8b":
         data = _unpacked(data)

@@ -19,10 +19,9 @@ EXAMPLE = "pass the .pub file, such as ~/.ssh/id_ed25519.pub"
 
 
 def read_ssh_key(text: bytes | str) -> tuple[str, ...]:
-    """The public keys in a ``.pub`` file, an ``authorized_keys`` or PuTTY's export, a line each.
+    """Return the public keys in a ``.pub``, ``authorized_keys`` or PuTTY file, one line each.
 
-    Raises:
-      VmInvalidError: there is no key, or a key is corrupt or private.
+    Raises VmInvalidError: there is no key, or a key is corrupt or private.
     """
     text = read_text(text, "read the SSH key")
     if "PRIVATE KEY-----" in text or "PuTTY-User-Key-File" in text or "SSH PRIVATE KEY" in text:

@@ -67,8 +67,7 @@ class Device(ABC):
     def options(
         self, vm: Vm, context: LaunchContext, descriptors: Iterator[int]
     ) -> Sequence[Option]:
-        """Its part of the command line. It draws one number from *descriptors* if
-        :meth:`open_descriptor` opens one.
+        """Return the device's QEMU command-line options.
 
         Take one number from *descriptors* if :meth:`open_descriptor` opens one. Saved memory and
         migration need identical devices, so a released version's output must never change.
