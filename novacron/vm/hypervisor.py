@@ -210,9 +210,8 @@ class Hypervisor:
     async def _kill_stuck_launch(self, id: str) -> bool:
         """Kill the VM's process if it has not yet executed QEMU; return whether there was one.
 
-        The watchdog freezes it there when the lease ends during a start. Nothing renews the lease
-        of a VM that
-        is not running, so the process would block every later start.
+        The watchdog freezes it there if the lease expires during a start. Only the leases of
+        running VMs are renewed, so it would block every later start.
         """
         for child in await self._launcher.children():
             if child.id == id and child.is_before_exec():
@@ -279,10 +278,7 @@ class Hypervisor:
         await self.admit(*driver_for(self._pools, pool).host_files(name))
 
     async def find(self) -> dict[str, Process]:
-        """Return every running QEMU on this host by VM id, whoever started it.
-
-        If a VM is migrating between two nodes on one host, this node's process is returned.
-        """
+        """Return every QEMU on this host by VM id; of two for one VM, the one this node started."""
         found: dict[str, Process] = {}
         for process in await processes.running():
             if process.machine not in found or await self.is_ours(process):

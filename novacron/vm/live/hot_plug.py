@@ -21,10 +21,7 @@ RELEASE = 30.0
 
 
 async def plug(hypervisor: Hypervisor, guest: Guest, vm: Vm, disk: Disk) -> None:
-    """Attach *disk* to the running *vm*. Idempotent.
-
-    Raises VmConflictError: QEMU still has another drive of that name.
-    """
+    """Hot-plug *disk*, idempotently. Raises VmConflictError if a CD-ROM drive has its name."""
     if any(one.name == disk.name for one in cdroms(await hypervisor.hardware(vm))):
         raise VmConflictError(
             f"{vm.name} has a CD-ROM drive named {disk.name} until it is restarted",
@@ -39,10 +36,7 @@ async def plug(hypervisor: Hypervisor, guest: Guest, vm: Vm, disk: Disk) -> None
 
 
 async def unplug(hypervisor: Hypervisor, guest: Guest, vm: Vm, disk: Disk) -> None:
-    """Detach *disk* from the running *vm*, or eject it if it is an ISO. Idempotent.
-
-    Raises VmConflictError: the guest does not release the disk.
-    """
+    """Hot-unplug or eject *disk*. Idempotent. Raises VmConflictError if the guest holds on."""
     drives = cdroms(await hypervisor.hardware(vm))
     if any(one.name == disk.name for one in drives):
         await _eject(hypervisor, guest, vm, [one for one in drives if one.id == disk.id])

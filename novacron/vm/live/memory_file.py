@@ -50,10 +50,7 @@ def from_file(stream: socket.socket, file: BinaryIO) -> None:
 
 @contextlib.asynccontextmanager
 async def copying(guest: Guest, name: str, copier: Copier, file: BinaryIO) -> AsyncIterator[Copy]:
-    """Pass QEMU a socket as descriptor *name* and run *copier* on the other end.
-
-    Leaving the context aborts an unfinished copy.
-    """
+    """Pass QEMU a socket as descriptor *name*; run *copier* on its other end until exit."""
     copy = Copy()
     ours, qemus = socket.socketpair()
 

@@ -37,8 +37,7 @@ PATIENCE = 3
 LONGEST = 30
 """Likewise, if QEMU never reaches maximum throttling."""
 STALL_SECONDS = 120.0
-"""How long QEMU may make no progress. Its monitor blocks while its socket is full, which on a slow
-link happens every few MiB."""
+"""QEMU's monitor blocks while its socket is full, which on a slow link happens every few MiB."""
 
 
 class Terms(Record):

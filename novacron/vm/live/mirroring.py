@@ -104,10 +104,7 @@ async def connections(guest: Guest, number: int) -> AsyncIterator[list[int]]:
 async def reaching(
     directory: Path, dial: Callable[[], Awaitable[trio.abc.HalfCloseableStream]]
 ) -> AsyncIterator[str]:
-    """Yield the name of a socket in *directory* that proxies QEMU to the remote NBD server.
-
-    *dial* opens one connection to the destination for each of QEMU's.
-    """
+    """Yield the name of a socket in *directory* that proxies NBD to the destination via *dial*."""
     name = f"mirror-{os.urandom(4).hex()}"
     opened = os.open(directory, os.O_PATH | os.O_DIRECTORY)
     try:

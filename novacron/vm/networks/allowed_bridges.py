@@ -18,9 +18,9 @@ _KEY = ("vm", "bridges")
 
 def allowed_bridges(node_arguments: Sequence[str]) -> list[str]:
     """Return ``vm.bridges`` as a node with these arguments and this environment would read it.
-    Errors in other keys are ignored: they must not prevent a running node from restarting a VM.
 
-    Raises VmUnavailableError: the configuration cannot be read, or this key is invalid.
+    Errors in other keys are ignored: they must not prevent a running node from restarting a VM.
+    Raises VmUnavailableError if the configuration is unreadable or this key is invalid.
     """
     parser = argparse.ArgumentParser(add_help=False, allow_abbrev=False, exit_on_error=False)
     options.add_configuration_options(parser)

@@ -33,10 +33,7 @@ class Bridges:
         self._service = NetworkService(Path(path)) if path else None
 
     async def open_tap(self, bridge: str) -> int:
-        """Create a tap on *bridge* and return its descriptor for the caller to close.
-
-        Raises VmError.
-        """
+        """Create a tap on *bridge*; the caller closes the returned descriptor. Raises VmError."""
         # At every start: a VM that was imported or migrated here has passed no check of this node.
         check_bridge(bridge, self._allowed)
         if self._service is None:

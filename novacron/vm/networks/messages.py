@@ -2,10 +2,8 @@
 
 A connection carries one request and one response, each a JSON object in one packet. A request is
 ``{"kind": KIND, FIELD: VALUE, …}``. A response is ``{"result": {…}}``, perhaps with a descriptor,
-or
-``{"error": {…}}``. Requests are read strictly: a service that ignored a field, such as a filter,
-would do
-less than it was asked and report success. Results may grow.
+or ``{"error": {…}}``. Requests are parsed strictly: a service that ignored a field, such as a
+filter, would falsely report success. Results may gain fields.
 """
 
 from __future__ import annotations
@@ -79,12 +77,7 @@ def encode_error(error: NovaCronError) -> bytes:
 
 
 def decode_response(packet: bytes) -> dict[str, Any]:
-    """Parse a response and return its result.
-
-    Raises:
-      VmInvalidError, VmUnavailableError: the service reported an error.
-      ValueError: the response is malformed.
-    """
+    """Parse a response; return its result or raise its VmError. ValueError if malformed."""
     match json.loads(packet):
         case {"result": dict(result)}:
             return result
