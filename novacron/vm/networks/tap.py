@@ -1,4 +1,4 @@
-"""Tap devices on bridges of this host. Making one needs ``CAP_NET_ADMIN`` and /dev/net/tun."""
+"""Tap devices on this host's bridges. Creating one needs ``CAP_NET_ADMIN`` and /dev/net/tun."""
 
 from __future__ import annotations
 
@@ -25,25 +25,26 @@ _MAC = struct.Struct("16sH6s16x")
 
 
 def check_exists(bridge: str) -> None:
-    """Raises VmInvalidError: this host has no interface of that name."""
+    """Raise VmInvalidError unless this host has an interface named *bridge*."""
     try:
         socket.if_nametoindex(bridge)
     except (OSError, ValueError) as exc:
         raise VmInvalidError(
             f"cannot connect a VM to {bridge}",
-            why="this host has no such bridge",
+            why="the bridge does not exist on this host",
             remedy=f"create it: ip link add {bridge} type bridge; ip link set {bridge} up",
             key="vm.bridges",
         ) from exc
 
 
 def open_tap(bridge: str) -> int:
-    """The descriptor of a new tap on *bridge*, whose MTU and MAC address stay as they are. The tap is
-    gone when the last copy of its descriptor is closed.
+    """Create a tap on *bridge* and return its descriptor; closing the last copy deletes the tap.
+
+    The bridge retains its MTU and MAC address.
 
     Raises:
-      VmInvalidError: there is no such Linux bridge.
-      VmUnavailableError: this process may not, or the kernel cannot.
+      VmInvalidError: *bridge* is not a Linux bridge.
+      VmUnavailableError: permission was denied, or the kernel failed.
     """
     check_exists(bridge)
     descriptor, name = _create()
@@ -56,7 +57,7 @@ def open_tap(bridge: str) -> int:
 
 
 def _create() -> tuple[int, bytes]:
-    """Descriptor and name."""
+    """Create a tap device and return its descriptor and name."""
     try:
         with open(_TUN_DEVICE, "r+b", buffering=0) as device:
             request = _FLAGS.pack(b"nctap%d", _IFF_TAP | _IFF_NO_PI | _IFF_VNET_HDR)
@@ -65,31 +66,31 @@ def _create() -> tuple[int, bytes]:
     except PermissionError as exc:
         raise VmUnavailableError(
             "cannot create a tap device",
-            why=f"it takes CAP_NET_ADMIN and access to {_TUN_DEVICE}: {exc.strerror}",
+            why=f"CAP_NET_ADMIN and access to {_TUN_DEVICE} are required: {exc.strerror}",
             remedy="run the node as root, or with this release's systemd units, which include "
-            "novacron-network.service; a container has to be given both",
+            "novacron-network.service; grant both to a container",
         ) from exc
     except OSError as exc:
         missing = exc.errno in (errno.ENOENT, errno.ENODEV)
         raise VmUnavailableError(
             "cannot create a tap device",
             why=f"{_TUN_DEVICE}: {exc.strerror}",
-            remedy="run `modprobe tun` on the host and restart the node; a container has to be "
-            "given the device"
+            remedy="run `modprobe tun` on the host and restart the node; pass the device to a container"
             if missing
             else "",
         ) from exc
 
 
 def _attach(tap: bytes, bridge: bytes) -> None:
-    # A socket of any family takes these calls, and the service's unit allows only this one.
+    # These ioctls work on any socket family, and the service's unit allows only AF_UNIX.
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as control:
 
         def mac_of_bridge() -> bytes:
             found = fcntl.ioctl(control, _SIOCGIFHWADDR, _MAC.pack(bridge, 0, b""))
             return bytes(_MAC.unpack(found)[2])
 
-        # Unless its own were set, a bridge has the lowest MTU and the lowest MAC address of its ports.
+        # Unless set explicitly, a bridge has the lowest MTU and the lowest MAC address of its
+        # ports.
         _, mtu = _NUMBER.unpack(fcntl.ioctl(control, _SIOCGIFMTU, _NUMBER.pack(bridge, 0)))
         fcntl.ioctl(control, _SIOCSIFMTU, _NUMBER.pack(tap, mtu))
         fcntl.ioctl(control, _SIOCSIFHWADDR, _MAC.pack(tap, _ARPHRD_ETHER, b"\xfe" + os.urandom(5)))
@@ -109,11 +110,11 @@ def _not_attached(bridge: str, exc: OSError) -> VmError:
         return VmInvalidError(
             f"cannot connect a VM to {bridge}",
             why=f"{bridge} is not a Linux bridge",
-            remedy="name one that `ip link show type bridge` lists",
+            remedy="choose a bridge from `ip link show type bridge`",
             key="vm.bridges",
         )
     return VmUnavailableError(
         f"cannot connect a VM to {bridge}",
-        why=f"the kernel refuses a tap device there: {exc.strerror}",
-        remedy=f"check its MTU and its number of ports: ip -d link show {bridge}",
+        why=f"the kernel rejected the tap device: {exc.strerror}",
+        remedy=f"check the bridge's MTU and port count: ip -d link show {bridge}",
     )

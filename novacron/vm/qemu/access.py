@@ -1,7 +1,7 @@
-"""Lets the user that QEMU runs as use the files of its machine, and no others.
+"""Grants QEMU's user access to the files of its VM, and no others.
 
-That user is another than the node's wherever there is a choice. What QEMU writes to is opened to its
-group; the node's own data directory is opened to be passed through, never to be listed.
+Where possible that user differs from the node's. Files that QEMU writes become group-writable; the
+node's data directory becomes traversable, but never listable.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from novacron.record import Record
 from novacron.vm.errors import VmInvalidError, VmUnavailableError
 
 OWN_USER = "novacron-vm"
-"""Made by whoever installs NovaCron, if anybody does."""
+"""Created at installation, if at all."""
 
 
 class Group(Record):
@@ -24,19 +24,19 @@ class Group(Record):
 
     id: int
     data: Path
-    """The node's data directory. Above it nothing is changed."""
+    """The node's data directory. Permissions above it are never changed."""
 
     def admit(self, path: str, *, write: bool) -> None:
-        """Let it reach *path*, and with *write* change everything there. Blocks.
+        """Let QEMU's group reach *path*, and with *write* modify everything below it. Blocks.
 
-        Raises VmUnavailableError: a directory above keeps it out, and is not the node's.
+        Raises VmUnavailableError: a parent outside the data directory denies access.
         """
         for above in reversed(Path(path).parents):
             self._let_pass(above)
         if not write:
             return
-        # What the node puts there later, as a snapshot's layer, is the group's from the beginning. The
-        # node's own group gets it anyhow, and systemd may forbid the bit.
+        # Setgid gives later files, such as overlays, to the group. The node's own group gets them
+        # anyway, and systemd may forbid the bit.
         inherited = 0 if self.id == os.getegid() else stat.S_ISGID
         for directory, _, files in os.walk(path):
             self._let_write(directory, 0o070 | inherited)
@@ -54,9 +54,9 @@ class Group(Record):
             return
         if not directory.is_relative_to(self.data):
             raise VmUnavailableError(
-                "QEMU cannot reach the files of its machine",
-                why=f"the user it runs as may not enter {directory}",
-                remedy=f"let it pass: chmod o+x {directory}",
+                "QEMU cannot access the VM's files",
+                why=f"QEMU's user has no search permission on {directory}",
+                remedy=f"run `chmod o+x {directory}`",
             )
         status = directory.stat()
         mode = stat.S_IMODE(status.st_mode)
@@ -64,12 +64,12 @@ class Group(Record):
             if status.st_gid != self.id:
                 os.chown(directory, -1, self.id)
             directory.chmod(mode | 0o010)
-        else:  # Another group has rights here, which it keeps.
+        else:  # Preserve the other group's permissions.
             directory.chmod(mode | 0o001)
 
     def _let_write(self, path: str, rights: int) -> None:
         status = os.lstat(path)
-        # Devices and links belong to somebody else; what QEMU made is its own already.
+        # Leave devices and links alone; QEMU already owns the files that it created.
         if status.st_uid != os.geteuid() or not (
             stat.S_ISREG(status.st_mode) or stat.S_ISDIR(status.st_mode)
         ):
@@ -81,9 +81,9 @@ class Group(Record):
 
 
 def user_for(settings: VmSettings, data: Path) -> str | None:
-    """Whom a launcher of the node's own runs QEMU as; None: as the node itself. Blocks.
+    """Return the user for QEMU under a node-started launcher; None for the node's own. Blocks.
 
-    Raises VmInvalidError: there is no such user.
+    Raises VmInvalidError: ``vm.user`` does not exist.
     """
     if os.geteuid() != 0:
         return None
@@ -92,14 +92,14 @@ def user_for(settings: VmSettings, data: Path) -> str | None:
             group = Group(pwd.getpwnam(name).pw_gid, data)
         except KeyError:
             continue
-        # A data directory in a home directory stays closed; QEMU is confined there all the same.
+        # Do not open up a home directory; QEMU is still sandboxed as the node's user.
         if settings.user or all(group.may_pass(above) for above in data.parents):
             return name
         return None
     if settings.user:
         raise VmInvalidError(
-            f"there is no user {settings.user} for QEMU to run as",
-            remedy=f"make it: useradd --system --shell /usr/sbin/nologin {settings.user}",
+            f"the QEMU user {settings.user} does not exist",
+            remedy=f"create it: useradd --system --shell /usr/sbin/nologin {settings.user}",
             key="vm.user",
         )
     return None

@@ -1,8 +1,7 @@
-"""Tells a QEMU that is busy from one that hangs.
+"""Distinguishes a busy QEMU from a hung one.
 
-QEMU's monitor is silent while QEMU sends a guest's last pages, flushes a disk or maps a large memory. How
-long that takes depends on the guest, the link and the disk, so no fixed deadline fits. The kernel shows
-to every user whether a thread still runs and wakes.
+The monitor is silent while QEMU sends a guest's last pages, flushes a disk or maps a large memory.
+No fixed timeout fits that, but /proc shows every user whether a thread still runs and wakes.
 """
 
 from __future__ import annotations
@@ -20,14 +19,14 @@ SAMPLE_INTERVAL_SECONDS = 0.5
 DISK_STALL_SECONDS = 60.0
 """How long a thread may wait for a disk or a CPU without waking once."""
 LONGEST_WAIT_SECONDS = 3600.0
-"""Ends the wait for a QEMU that is active and yet never gets done."""
+"""Limits the wait for a QEMU that is active but never finishes."""
 
 _UNRELATED_THREADS = (b"CPU ", b"ALL CPUs", b"kvm-")
 """vCPUs and KVM's workers keep running while the rest of QEMU hangs."""
 
 
 class Activity(Record):
-    """QEMU's own threads at one moment."""
+    """A sample of QEMU's threads, excluding vCPUs."""
 
     counter: int
     """Changes whenever one of them runs."""
@@ -36,7 +35,7 @@ class Activity(Record):
 
 
 def sample(pid: int) -> Activity:
-    """Blocks: a VM may have hundreds of threads."""
+    """Sample the activity of a QEMU's threads. Blocks: there may be hundreds."""
     counter, waiting = 0, False
     try:
         threads = os.listdir(f"/proc/{pid}/task")
@@ -62,7 +61,7 @@ async def wait_while_active(
     stall_seconds: float,
     longest_seconds: float = LONGEST_WAIT_SECONDS,
 ) -> bool:
-    """Wait for *event*; False where the QEMU *pid* has done nothing for *stall_seconds*."""
+    """Wait for *event*; return False if QEMU *pid* makes no progress for *stall_seconds*."""
     before: Activity | None = None
     active_at = trio.current_time()
     with trio.move_on_after(max(longest_seconds, stall_seconds)):

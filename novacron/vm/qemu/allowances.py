@@ -16,16 +16,16 @@ SECONDS_PER_GIB = 1.0
 
 
 def memory_limit_bytes(guest_bytes: int, vcpus: int) -> int:
-    """``memory.max`` of a VM's control group. The kernel kills the VM there, so the tables count twice."""
+    """Return a VM's cgroup ``memory.max``; page tables count twice as a margin against OOM."""
     tables = guest_bytes // GUEST_BYTES_PER_TABLE_BYTE
     return guest_bytes + 2 * tables + QEMU_BYTES + vcpus * VCPU_BYTES
 
 
 def guest_capacity_bytes(host_bytes: int) -> int:
-    """The guest memory that fits into *host_bytes* together with the kernel's tables for it."""
+    """Return how much guest memory fits into *host_bytes*, allowing for its page tables."""
     return host_bytes * GUEST_BYTES_PER_TABLE_BYTE // (GUEST_BYTES_PER_TABLE_BYTE + 1)
 
 
 def scaled_seconds(base_seconds: float, guest_bytes: int) -> float:
-    """A deadline for work that takes longer with the guest's memory."""
+    """Return a timeout that grows with the guest's memory size."""
     return base_seconds + guest_bytes // GIB * SECONDS_PER_GIB

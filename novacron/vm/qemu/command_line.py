@@ -1,7 +1,7 @@
-"""A VM's spec as QEMU's command line, around the options of its devices. Pure.
+"""Builds QEMU's command line from a VM's spec and its device options. Pure.
 
-The line is built anew at each start, from the spec alone: a VM must come up with the same devices at the
-same addresses on another host and under another QEMU, or it cannot migrate there.
+It depends on the spec alone: to migrate, a VM must get the same devices at the same addresses on
+another host and under another QEMU.
 """
 
 from __future__ import annotations
@@ -15,16 +15,16 @@ from novacron.units import GIB, KIB, MIB
 from novacron.vm.spec import Vm
 
 CONSOLE, AGENT, MONITOR, OPERATORS_MONITOR, SCREEN = "console", "agent", "qmp", "monitor", "screen"
-"""Names of the sockets in a running machine's directory, where QEMU is started."""
+"""Socket names in a running VM's run directory, which is QEMU's working directory."""
 CONSOLE_LOG = "console.log"
 
 MEMORY_DESCRIPTOR = 3
-"""Where QEMU finds the guest's memory, which outlives it in the launcher's hands."""
+"""The descriptor of the guest's RAM, which the launcher also holds open."""
 FIRST_DEVICE_DESCRIPTOR = 4
 
 CPU_MODEL = "Westmere"
-"""The processor model of machines that name none: what x86 hosts of the last fifteen years have, with
-AES. A guest may depend on whatever it once saw, so a better one is the operator's choice."""
+"""The default CPU model: what x86 hosts of the last fifteen years have, with AES. A guest may
+depend on any feature that it has seen, so a newer model is the operator's choice."""
 
 SANDBOX = "on,obsolete=deny,elevateprivileges=deny,spawn=deny,resourcecontrol=deny"
 ODD_MEMORY = 8 * KIB
@@ -44,7 +44,7 @@ class DeviceOptions(Record):
 
 
 class Invocation(Record):
-    """Which QEMU runs a VM, and how it begins."""
+    """The QEMU binary that runs a VM, and its start mode."""
 
     program: str
     version: tuple[int, int]
@@ -57,14 +57,16 @@ class Invocation(Record):
 
 
 def memory_bytes(machine: Vm, accelerator: str, version: tuple[int, int]) -> int:
-    """The size of the guest's memory. QEMU before 9.0 loses writes of an emulated guest that is moved,
-    unless its memory is no multiple of 256 KiB."""
+    """Return the RAM size to give QEMU, padded where needed for a migration bug.
+
+    Under TCG, QEMU before 9.0 loses writes in a migration if the size is a multiple of 256 KiB.
+    """
     whole = machine.memory_bytes // MIB * MIB
     return whole + ODD_MEMORY if accelerator == "tcg" and version < (9, 0) else whole
 
 
 def command_line(vm: Vm, qemu: Invocation, devices: DeviceOptions) -> list[str]:
-    """Program and arguments. Sockets are relative to the directory that it is started in."""
+    """Return QEMU's argv for a VM. Socket paths are relative to its working directory."""
     size = memory_bytes(vm, qemu.accelerator, qemu.version)
     machine = (vm.machine_type, "memory-backend=pc.ram", *devices.machine_properties)
     options: list[Option] = [
@@ -101,8 +103,7 @@ def command_line(vm: Vm, qemu: Invocation, devices: DeviceOptions) -> list[str]:
 
 
 def _physical_address_bits(machine: Vm) -> str:
-    """The CPU option for a guest that QEMU's default cannot address. It follows from the memory size
-    alone, so that every host gives a VM the same CPU."""
+    """Return ``phys-bits`` for a very large guest, from its RAM size alone so all hosts agree."""
     if machine.memory_bytes <= LARGEST_40_BIT_GUEST_BYTES:
         return ""
     # On an AMD vCPU the memory begins at 1 TiB. PCI devices are mapped above it.
@@ -111,12 +112,12 @@ def _physical_address_bits(machine: Vm) -> str:
 
 
 def _action(version: tuple[int, int]) -> Sequence[tuple[str, str]]:
-    # So that a guest whose kernel panicked ends as a failure, which its restart policy may mend.
+    # A guest kernel panic then counts as a failure for the restart policy.
     return [("action", "panic=exit-failure")] if version >= (7, 1) else []
 
 
 def _monitor(name: str, mode: str) -> Sequence[tuple[str, str]]:
-    """QEMU serves one client of a monitor at a time, so people have one of their own."""
+    """Return the options for a monitor socket. Each serves one client, so operators get their own."""
     return [
         ("chardev", f"socket,id={name},path={name},server=on,wait=off"),
         ("mon", f"chardev={name},mode={mode}"),

@@ -14,7 +14,7 @@ from novacron.units import MIB
 from novacron.vm.qemu.command_line import CONSOLE_LOG
 
 KEPT_BYTES = 4 * MIB
-"""At least this much of a log is kept; at twice that its beginning goes."""
+"""A log is trimmed to this size when it reaches twice that."""
 PREPENDED_MARK = "console.prepended"
 
 _rewriting = threading.Lock()
@@ -22,7 +22,7 @@ _rewriting = threading.Lock()
 
 
 def tail(directory: Path, size_bytes: int) -> bytes:
-    """The end of the log; empty if there is none. Raises OSError."""
+    """Return the end of the console log; empty if there is none. Raises OSError."""
     try:
         with _rewriting, _opened(directory / CONSOLE_LOG, os.O_RDONLY) as log:
             return os.pread(log, size_bytes, max(0, os.fstat(log).st_size - size_bytes))
@@ -31,7 +31,7 @@ def tail(directory: Path, size_bytes: int) -> bytes:
 
 
 def trim(path: Path) -> None:
-    """Keep the end of a log that QEMU appends to. What it writes in the same moment may be lost."""
+    """Trim a console log to its last part. Output written meanwhile may be lost."""
     with _rewriting, _opened(path, os.O_RDWR | os.O_APPEND) as log:
         size = os.fstat(log).st_size
         if size > 2 * KEPT_BYTES:
@@ -47,12 +47,10 @@ def clear(directory: Path) -> None:
 
 
 def prepend(directory: Path, earlier: bytes, key: str) -> None:
-    """Put *earlier* in front of the log, once for each *key*, and lose nothing that QEMU appends meanwhile.
+    """Prepend *earlier* to the console log, once per *key*, without losing concurrent output.
 
-    QEMU keeps the file open, so it cannot be replaced. One append reserves the additional bytes instead:
-    QEMU continues behind them, and everything up to there can be rewritten.
-
-    Raises OSError.
+    QEMU holds the file open, so it cannot be replaced. One append reserves the additional bytes
+    instead: QEMU continues after them, and everything up to there can be rewritten. Raises OSError.
     """
     path = directory / CONSOLE_LOG
     with (
@@ -73,7 +71,7 @@ def prepend(directory: Path, earlier: bytes, key: str) -> None:
 
 @contextlib.contextmanager
 def _opened(path: Path, flags: int) -> Iterator[int]:
-    """QEMU can write to the directory, so a link or a pipe may be in the file's place."""
+    """Open a regular file only: QEMU could have replaced it with a link or a pipe."""
     descriptor = os.open(path, flags | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC, 0o600)
     try:
         if not stat.S_ISREG(os.fstat(descriptor).st_mode):

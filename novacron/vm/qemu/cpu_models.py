@@ -1,4 +1,4 @@
-"""The text of a CPU model as an operator types it, and as QEMU's ``-cpu`` takes it. Pure."""
+"""Parses CPU model names and normalises them for QEMU's ``-cpu``. Pure."""
 
 from __future__ import annotations
 
@@ -12,16 +12,13 @@ _OPTION = re.compile(r"[+-]?[a-z0-9][a-z0-9._-]*|[a-z0-9][a-z0-9._-]*=[a-z0-9._+
 
 
 def read_model_names(cpu_help: str) -> tuple[str, ...]:
-    """The models in the output of ``-cpu help``. QEMU before 9.1 writes ``x86`` before each."""
+    """Parse the model names from ``-cpu help``. QEMU before 9.1 prefixes each with ``x86``."""
     models = cpu_help.partition("Recognized CPUID flags")[0]
     return tuple(re.findall(r"^(?:x86 +| +)(\S+)", models, re.M))
 
 
 def spell_model(text: str, known: Collection[str]) -> str:
-    """*text* in the letter case of QEMU, which has the models *known*.
-
-    Raises VmInvalidError: QEMU has no such model, or what follows it is no list of CPU flags.
-    """
+    """Return a CPU model in the letter case of *known*. Raises VmInvalidError if invalid."""
     name, *options = text.split(",")
     spellings = {one.lower(): one for one in known}
     if name.lower() not in spellings:

@@ -1,4 +1,4 @@
-"""Asks a QEMU that lives for a moment which CPU it would give a guest.
+"""Probes a short-lived QEMU for the CPU that it would give a guest.
 
 The launcher starts that QEMU, because the node's own unit has no ``/dev/kvm``.
 """
@@ -26,36 +26,35 @@ log = logging.getLogger("novacron.vm")
 
 DEADLINE_SECONDS = 20.0
 FIRST_VCPU = "/machine/unattached/device[0]"
-"""As every QEMU calls it that has a plain PC."""
+"""The QOM path of vCPU 0 on the ``pc`` machine type."""
 MONITOR_DESCRIPTOR = 4
 
 
 class CpuProbeError(VmUnavailableError):
-    """The probe says nothing about the CPU. Callers continue without it, and say so."""
+    """The CPU probe failed. Callers continue without its result, and warn."""
 
     def __init__(self, why: str) -> None:
         super().__init__("cannot probe the CPU with QEMU", why=why)
 
 
 class _QemuRefusedError(CpuProbeError):
-    """QEMU ended before its monitor answered."""
+    """QEMU exited before its monitor responded."""
 
 
 class CpuProbe:
-    """Attributes:
-    host_features: What KVM can give a guest here, by QEMU's names; empty: not known, or no KVM.
-    problem: Why KVM could not be asked; empty: it could, or was not yet.
-    """
+    """Probes and caches the CPU features that this host offers to guests."""
 
     def __init__(self, launcher: Launcher) -> None:
         self._launcher = launcher
         self._asked: Qemu | None = None
         self._turn = trio.Lock()
         self.host_features: frozenset[str] = frozenset()
+        """KVM's CPU features, by QEMU's names; empty if unknown or without KVM."""
         self.problem = ""
+        """Why the last host probe failed, if it did."""
 
     async def probe_host(self, qemu: Qemu, accelerator: str) -> None:
-        """Learn :attr:`host_features`, once for each QEMU. After a failure the next call tries again."""
+        """Probe :attr:`host_features` once per QEMU binary. The next call retries a failure."""
         if accelerator != "kvm":
             return
         async with self._turn:
@@ -71,18 +70,16 @@ class CpuProbe:
                 self.host_features, self.problem, self._asked = cpu.features, "", qemu
 
     async def probe(self, qemu: Qemu, accelerator: str, machine_type: str, model: str) -> GuestCpu:
-        """The CPU that a guest with *model* would have here.
+        """Return the CPU that a guest with *model* would get on this host.
 
-        Raises:
-          VmInvalidError: QEMU refuses the model.
-          CpuProbeError: QEMU does not tell.
+        Raises VmInvalidError if QEMU rejects the model, and CpuProbeError if the probe fails.
         """
         try:
             return await self._run(qemu, accelerator, machine_type, model)
         except _QemuRefusedError as exc:
             if model == CPU_MODEL:
                 raise
-            # QEMU's sentences change with its versions. The model is at fault if a plain one starts.
+            # QEMU's messages vary by version. The model is at fault if the default one starts.
             await self._run(qemu, accelerator, machine_type, CPU_MODEL)
             raise invalid_model(model, exc.why) from None
 
@@ -96,7 +93,7 @@ class CpuProbe:
             with trio.fail_after(DEADLINE_SECONDS):
                 output, replies = await self._converse(argv, queries)
         except trio.TooSlowError:
-            raise CpuProbeError(f"QEMU did not answer within {DEADLINE_SECONDS:g} s") from None
+            raise CpuProbeError(f"QEMU did not respond within {DEADLINE_SECONDS:g} s") from None
         except (VmError, OSError) as exc:
             raise CpuProbeError(str(exc)) from exc
         try:
@@ -105,12 +102,12 @@ class CpuProbe:
                 raise _QemuRefusedError(_complaint(output))
             return read_cpu(results)
         except (AttributeError, KeyError, TypeError, ValueError) as exc:
-            raise CpuProbeError(f"unexpected answer: {exc}") from exc
+            raise CpuProbeError(f"unexpected response: {exc}") from exc
 
     async def _converse(
         self, argv: Sequence[str], queries: Sequence[tuple[str, JsonObject]]
     ) -> tuple[str, bytes]:
-        """What QEMU printed, and what its monitor replied: a few kilobytes, which the socket holds."""
+        """Run QEMU with *queries*; return its output and QMP replies, which fit the socket buffer."""
         commands = [
             {"execute": "qmp_capabilities"},
             *({"execute": name, "arguments": given, "id": name} for name, given in queries),
@@ -119,7 +116,7 @@ class CpuProbe:
         ours, theirs = socket.socketpair(type=socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
         with ours, theirs:
             ours.sendall("".join(f"{json.dumps(one)}\n" for one in commands).encode())
-            # QEMU drops the commands of a client that has left. Holding our end as well, it gets to
+            # QEMU drops a disconnected client's commands. As it holds our end too, it reaches
             # `quit` even if this node dies.
             output = await self._launcher.output(
                 *argv, descriptors=(theirs.fileno(), ours.fileno())
@@ -132,7 +129,7 @@ class CpuProbe:
 
 
 def _results(replies: bytes) -> list[Any]:
-    """Raises CpuProbeError: QEMU refused a query."""
+    """Return the results in QMP replies. Raises CpuProbeError if a query failed."""
     results = []
     for reply in map(json.loads, replies.splitlines()):
         if "error" in reply:
@@ -144,4 +141,4 @@ def _results(replies: bytes) -> list[Any]:
 
 def _complaint(output: str) -> str:
     lines = [line.strip() for line in output.splitlines() if line and "warning:" not in line]
-    return "; ".join(lines)[:300] or "QEMU ended without a message"
+    return "; ".join(lines)[:300] or "QEMU exited without a message"

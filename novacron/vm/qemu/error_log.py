@@ -14,14 +14,14 @@ REASON_CHARACTERS = 800
 
 
 def mark_run(directory: Path) -> None:
-    """Separate the next run from earlier ones, whose errors are not its own. Blocks."""
+    """Append a start marker to qemu.log, so that older errors are ignored. Blocks."""
     flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT
     with open(os.open(directory / NAME, flags, 0o600), "w") as log:
         log.write(f"{RUN_MARK} at {time.strftime('%Y-%m-%d %H:%M:%S %z')}\n")
 
 
 def last_error(directory: Path) -> str:
-    """Why the latest QEMU ended, in its own words; empty if it printed nothing. Blocks."""
+    """Return the error that the latest QEMU logged, or an empty string. Blocks."""
     try:
         with (directory / NAME).open("rb") as log:
             log.seek(max(0, os.fstat(log.fileno()).st_size - TAIL_BYTES))

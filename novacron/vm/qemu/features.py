@@ -12,7 +12,6 @@ from novacron.vm.qemu.command_line import CPU_MODEL
 from novacron.vm.qemu.guest import Guest
 
 NAMED_AT_MOST = 12
-"""Features in one message."""
 
 Feature = tuple[str, int, int]
 """Register, leaf and bit of CPUID."""
@@ -24,9 +23,9 @@ class GuestCpu(Record):
     vendor: str
     """Under KVM that of the host, whatever the model."""
     features: frozenset[str]
-    """Those that the guest has, by QEMU's names."""
+    """The guest's features, by QEMU's names."""
     unavailable: frozenset[str] = frozenset()
-    """Those of the model that the host lacks; QEMU leaves them out with a warning."""
+    """The model's features that the host lacks; QEMU omits them with a warning."""
     filtered: frozenset[Feature] = frozenset()
     """The same as bits of CPUID, which is all that nodes of earlier releases compare."""
 
@@ -35,13 +34,12 @@ class GuestCpu(Record):
 
 
 def cpu_from_wire(told: Mapping[str, Any]) -> GuestCpu:
-    """Raises KeyError, TypeError: it is not what :meth:`GuestCpu.to_wire` makes."""
+    """Parse the result of :meth:`GuestCpu.to_wire`. Raises KeyError, TypeError."""
     return GuestCpu(str(told["vendor"]), frozenset(map(str, told["features"])))
 
 
 def cpu_queries(model: str, path: str) -> list[tuple[str, JsonObject]]:
-    """The QMP commands whose results :func:`read_cpu` takes, for a QEMU that was started with *model* and
-    has a vCPU at *path*."""
+    """Return the QMP queries for :func:`read_cpu`, given the CPU *model* and a vCPU's *path*."""
     # QEMU applies the flags of its -cpu to every CPU of that model, so the name alone is expanded. A static
     # expansion names the features of MSRs too, and unlike CPUID does not depend on the number of vCPUs.
     expansion = {"type": "static", "model": {"name": model.partition(",")[0] or CPU_MODEL}}
@@ -60,7 +58,7 @@ def read_cpu(results: Sequence[Any]) -> GuestCpu:
 
 
 async def cpu_of(guest: Guest, model: str) -> GuestCpu:
-    """The CPU of a guest whose QEMU was started with *model*. Raises VmError."""
+    """Query the CPU of a running VM that was started with *model*. Raises VmError."""
     path = (await guest.execute("query-cpus-fast"))[0]["qom-path"]
     return read_cpu([await guest.execute(*query) for query in cpu_queries(model, path)])
 
@@ -75,8 +73,7 @@ def _bits(leaves: Iterable[Mapping[str, Any]]) -> frozenset[Feature]:
 
 
 def check_cpu(name: str, source: GuestCpu, destination: GuestCpu) -> None:
-    """Raises VmUnavailableError: the guest of the VM *name*, which runs on the CPU *source*, cannot
-    continue on *destination*."""
+    """Raise VmUnavailableError if VM *name* cannot live-migrate between these CPUs."""
     if source.vendor != destination.vendor:
         raise VmUnavailableError(
             f"{name} cannot migrate live between CPUs of different vendors",
@@ -87,7 +84,7 @@ def check_cpu(name: str, source: GuestCpu, destination: GuestCpu) -> None:
 
 
 def check_features(name: str, lacking: Iterable[Feature]) -> None:
-    """Raises VmUnavailableError: the guest may use what *lacking* names."""
+    """Raise VmUnavailableError if the destination is *lacking* any CPUID bits."""
     _check_missing(
         name, [f"CPUID {leaf:#x} {register} bit {bit}" for register, leaf, bit in sorted(lacking)]
     )

@@ -22,7 +22,7 @@ _LINE = re.compile(r"TCP\[(\w+)\]\s+\d+\s+(\S+)\s+(\d+)\s+(\S+)\s+(\d+)")
 
 
 class GuestConnection(trio.abc.HalfCloseableStream):
-    """A TCP connection to a guest, which tells the guest's end of it from the end of QEMU."""
+    """A TCP connection to a guest that distinguishes the guest's EOF from QEMU exiting."""
 
     def __init__(self, guest: Guest, stream: trio.SocketStream) -> None:
         self._guest = guest
@@ -33,16 +33,16 @@ class GuestConnection(trio.abc.HalfCloseableStream):
         stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, KEEPALIVE_SECONDS)
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes:
-        """Raises VmUnresponsiveError: QEMU ended, as at a crash, a forced stop or a migration."""
+        """Receive data. Raises VmUnresponsiveError if QEMU exited, as after a migration."""
         if data := await self._stream.receive_some(max_bytes):
             return data
         try:
-            # An ending QEMU closes its sockets just as the guest would, but answers no more.
+            # An exiting QEMU closes its sockets just as the guest would, but stops responding.
             await self._guest.execute("query-status")
         except VmUnresponsiveError as exc:
             raise VmUnresponsiveError(
-                f"the connection to {self._guest.name} was cut short",
-                why="the VM stopped or migrated before the guest had closed it",
+                f"the connection to {self._guest.name} was interrupted",
+                why="the VM stopped or migrated while the connection was open",
                 remedy=f"see where it runs with `novacron vm show {self._guest.name}`",
             ) from exc
         return b""
@@ -61,9 +61,9 @@ class GuestConnection(trio.abc.HalfCloseableStream):
 
 
 async def open_port(guest: Guest, port: int, addresses: list[str]) -> GuestConnection:
-    """A connection to *port* of *guest*: at one of *addresses*, or through QEMU's own network.
+    """Connect to a guest's TCP port at *addresses* or via user-mode networking.
 
-    Raises VmUnresponsiveError: nothing answers there.
+    Raises VmUnresponsiveError: the connection failed.
     """
     for address in addresses:
         try:
@@ -77,7 +77,7 @@ async def open_port(guest: Guest, port: int, addresses: list[str]) -> GuestConne
 
 
 async def _through_qemu(guest: Guest, port: int) -> trio.SocketStream:
-    """By a port of loopback that QEMU opens for this connection alone, and closes right after."""
+    """Connect to a guest port through a temporary host forward on loopback."""
     entry = await _open(guest, port)
     try:
         stream = await trio.open_tcp_stream("127.0.0.1", entry)
@@ -87,7 +87,7 @@ async def _through_qemu(guest: Guest, port: int) -> trio.SocketStream:
         with trio.CancelScope(shield=True):
             await _ask(guest, f"hostfwd_remove net0 tcp:127.0.0.1:{entry}")
     try:
-        # QEMU takes the connection before the guest has; what it thinks of the guest's end tells.
+        # QEMU accepts the connection before the guest does, so poll its connection table.
         with trio.fail_after(DEADLINE):
             while (state := await _state(guest, entry, port)) != "ESTABLISHED":
                 if state is None:
@@ -131,7 +131,7 @@ async def _ask(guest: Guest, line: str) -> str:
 
 def _silent(guest: Guest, port: int) -> VmUnresponsiveError:
     return VmUnresponsiveError(
-        f"nothing answers on port {port} of {guest.name}",
-        why="the guest is not up yet, or runs no such service",
-        remedy=f"look at its console: novacron vm console {guest.name}",
+        f"cannot connect to port {port} of {guest.name}",
+        why="the guest is still booting, or nothing listens on that port",
+        remedy=f"check the console: novacron vm console {guest.name}",
     )

@@ -38,9 +38,8 @@ class Freezer:
 
     @contextlib.asynccontextmanager
     async def frozen(self) -> AsyncIterator[bool]:
-        """Freeze for the duration of the block, and yield whether that worked. An agent that refuses or
-        is slow is no error: the copy is then crash-consistent."""
-        # A frozen agent refuses most commands, so other callers, such as `vm exec`, wait meanwhile.
+        """Freeze the guest's file systems during the block; yield False if the agent fails to."""
+        # A frozen agent rejects most commands, so other callers, such as `vm exec`, wait.
         async with self._lock, self._agent.reserved() as agent:
             try:
                 yield await self._freeze(agent)
@@ -65,21 +64,18 @@ class Freezer:
                 await trio.sleep(RETRY_INTERVAL_SECONDS)
 
     async def check_thawed(self) -> None:
-        """Call before the guest's memory is saved or migrated: nothing would thaw the copy.
-
-        Raises VmConflictError: its file systems may be frozen.
-        """
+        """Raise VmConflictError if the guest may be frozen: nothing would thaw a copy of its RAM."""
         if await self._marker.exists():
             raise VmConflictError(
                 f"the file systems of {self._name} may still be frozen",
-                why="its guest agent has not confirmed the thaw after a snapshot, clone or export",
+                why="the guest agent has not confirmed the thaw after a snapshot, clone or export",
                 remedy="resume the VM if it is paused, and try again; otherwise restart it",
             )
 
     async def _freeze(self, agent: GuestAgent) -> bool:
         try:
             if await agent.call("guest-fsfreeze-status", STATUS_TIMEOUT_SECONDS) == "frozen":
-                # Without a marker somebody else froze it, and decides when it thaws.
+                # Without a marker, another client froze the guest and decides when to thaw it.
                 return True
             await self._marker.touch()
             await agent.call("guest-fsfreeze-freeze", FREEZE_TIMEOUT_SECONDS)
@@ -93,8 +89,7 @@ class Freezer:
         return True
 
     async def _thaw(self, agent: GuestAgent) -> bool:
-        """Whether the guest is known to be thawed. The agent works in order, so its answer also covers a
-        freeze that timed out."""
+        """Thaw the guest; return whether confirmed. The agent is serial, so late freezes count."""
         try:
             if await self._marker.exists():
                 await _send_thaw(agent)

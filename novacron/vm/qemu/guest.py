@@ -1,4 +1,4 @@
-"""One running QEMU as the node sees it: what it does, told by its monitor, and what can be done to it."""
+"""The node's handle for one running QEMU: its state, and commands to it."""
 
 from __future__ import annotations
 
@@ -29,18 +29,17 @@ from novacron.vm.qemu.qmp import Monitor, QmpError
 log = logging.getLogger("novacron.vm")
 
 BEAT = 5.0
-"""Seconds between two questions to a QEMU that says nothing by itself."""
 BEAT_DEADLINE = 3.0
 QUIT_GRACE = 5.0
-"""Seconds that a QEMU which was told to quit may do nothing, before it is killed."""
+"""How long QEMU may make no progress after ``quit`` before it is killed."""
 LONGEST_QUIT_SECONDS = 30.0
-"""For one that is still writing out what it holds; more for a large guest."""
+"""For a QEMU that is still flushing its disks; more for a large guest."""
 LONGEST_START_SECONDS = 300.0
 """For a QEMU that is still opening its disks and mapping its memory; more for a large guest."""
 KILL_GRACE = 30.0
-"""Seconds a killed process may take to be gone: its memory is given back first. More for a large guest."""
+"""A killed process frees its memory before it exits; more for a large guest."""
 AGAIN = 0.05
-"""Seconds before the first second try to reach a monitor; doubled up to a second."""
+"""The initial back-off; it doubles up to 2 s."""
 LONG_PAUSE_SECONDS = 1.0
 """A shorter pause, as for a snapshot, costs the guest's clock less than setting it would."""
 CLOCK_RETRY_SECONDS = (0.5, 1.0, 2.0, 4.0, 8.0, 15.0, 30.0, 60.0)
@@ -64,12 +63,12 @@ _STATES = {
 
 
 class Guest:
-    """A QEMU process and its monitor. :meth:`attend` runs for as long as the process does.
+    """A running QEMU process and its monitor. :meth:`supervise` runs until it exits.
 
     Args:
-      directory: where its sockets are.
-      on_change: called when :attr:`state` or :attr:`why` is another one.
-      kill: sends a signal where this process may not.
+      directory: Holds its sockets.
+      on_change: Called when :attr:`state` or :attr:`why` changes.
+      kill: Sends a signal when this process lacks permission.
     """
 
     def __init__(
@@ -93,51 +92,51 @@ class Guest:
         self.state = "starting"
         self.why = ""
         self.held = ""
-        """Why the launcher has stopped its process, while it has."""
+        """Why the launcher's watchdog has frozen the process; empty if it has not."""
         self._status = ""
-        """As QEMU said last."""
+        """QEMU's last reported run state."""
         self.full: str | None = None
-        """Name of the disk that has no space, while that holds the machine up."""
+        """The name of the disk that is out of space, while that pauses the VM."""
         self.full_since = 0.0
         self.bridged = bridged
-        """Whether it is on a network of the host's, where :attr:`addresses` can be reached."""
+        """Whether the VM is on a host bridge, where :attr:`addresses` are reachable."""
         self.stopped_at = 0.0
-        """When it stood still last, by Trio's clock."""
+        """When the VM last paused, by Trio's clock."""
         self.resumed_at = 0.0
         self.addresses: list[str] = []
-        """The guest's own, as its agent said last; none on QEMU's own network."""
+        """The guest's IP addresses, as its agent last reported; none on user-mode networking."""
         self.earlier_seconds = 0.0
         """How long the guest had run on other nodes when this QEMU started."""
         self.carried_counters: Mapping[str, float] | None = None
-        """What its usage counters had reached there; None: no migration has brought any."""
+        """The usage counters received with a migration, if any."""
         self.migrated_to = ""
         """Name of the node on which the guest continues, once this QEMU is only a copy."""
         self.exit_reason = ""
         """How this QEMU ended, as a sentence."""
         self.shut_down = False
-        """Whether the guest ended itself, as opposed to having been ended."""
+        """Whether the guest initiated the shutdown."""
         self.panicked = False
         self.internal_error = False
-        """Whether KVM gave up on a vCPU. Such a guest cannot continue, so its QEMU is ended."""
+        """Whether KVM failed on a vCPU. The guest cannot continue, so its QEMU is terminated."""
         self._clock_behind = trio.Event()
         self._reactivating = False
         self.ended = trio.Event()
         self.settled = trio.Event()
-        """Set by its keeper once it has drawn the consequences of the end."""
+        """Set by the supervisor once it has handled the exit."""
         self._disks: dict[str, str] = {}
-        """QEMU's name of what a disk writes to, by which it tells of errors, to the disk's name."""
+        """Disk names by block node name, to attribute I/O errors."""
         self._on_change = on_change
         self._kill = kill
         self._memory_bytes = memory_bytes
         self._monitor: Monitor | None = None
         self._reached = trio.Event()
         self.news = trio.Event()
-        """Set by the next event; another one then."""
+        """Set by the next QMP event, and then replaced."""
 
     # --- Watching ----------------------------------------------------------------------------------
 
     async def attend(self) -> None:
-        """Keep a connection to the monitor until the process ends."""
+        """Maintain the QMP connection until the QEMU process exits."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._keep_connected)
             nursery.start_soon(self._keep_clock)
@@ -154,9 +153,9 @@ class Guest:
             try:
                 monitor = await Monitor.open(self.directory / MONITOR, self._event, BEAT_DEADLINE)
             except OSError:
-                # Not there yet, or removed: the process lives, so this is no end.
+                # The socket is missing, but the process is still alive.
                 if pause > 1.0:
-                    self._set("unresponsive", "its monitor's socket cannot be reached")
+                    self._set("unresponsive", "the QMP socket is unreachable")
             except VmUnresponsiveError as exc:
                 self._set("unresponsive", exc.why)
             else:
@@ -165,15 +164,15 @@ class Guest:
                     pause = AGAIN
                 except Exception:
                     # A guest that has taken over its QEMU can send anything.
-                    why = "its monitor sent an invalid answer"
+                    why = "QEMU sent an invalid QMP response"
                     if self.why != why:
-                        log.exception("cannot use the monitor of a VM", extra={"vm": self.name})
+                        log.exception("cannot use the VM's QMP monitor", extra={"vm": self.name})
                     self._set("unresponsive", why)
             await trio.sleep(pause)
             pause = min(2.0, pause * 2)
 
     async def _keep_clock(self) -> None:
-        """A guest's clock stops with its vCPUs. Set it through the agent, if the guest has one."""
+        """Set the guest's clock through its agent after each pause, since it stops with the vCPUs."""
         while True:
             await self._clock_behind.wait()
             self._clock_behind = trio.Event()
@@ -211,10 +210,10 @@ class Guest:
                 monitor.close()
 
     async def _confirm(self, monitor: Monitor) -> None:
-        """Check that this QEMU runs the expected machine: a socket may be another's by now."""
+        """Check that the monitor belongs to this VM; the socket may have been reused."""
         found = await monitor.execute("query-uuid")
         if found["UUID"] != self.id:
-            raise VmError(f"the monitor of {self.name} is that of another machine, {found['UUID']}")
+            raise VmError(f"the QMP socket of {self.name} belongs to another VM, {found['UUID']}")
 
     async def _look(self, monitor: Monitor) -> None:
         try:
@@ -256,7 +255,7 @@ class Guest:
         return None
 
     async def learn_disks(self) -> None:
-        """To be called after its disks, or the files that they write to, became others."""
+        """Reload the mapping from block nodes to disks. Call after disks or overlays change."""
         self._disks = {
             block["node-name"]: _disk_name(block)
             # query-block takes seconds after many live snapshots.
@@ -296,7 +295,7 @@ class Guest:
         self.news = trio.Event()
 
     def hold(self, why: str) -> None:
-        """The launcher has stopped its process, and says *why*; empty: it goes on."""
+        """Record why the watchdog has frozen the VM's process; empty means it was resumed."""
         self.held = why
         self._take(self._status)
 
@@ -318,24 +317,21 @@ class Guest:
         ticks = os.sysconf("SC_CLK_TCK")
         return time.clock_gettime(time.CLOCK_BOOTTIME) - self.process.started / ticks
 
-    # --- Asking and telling --------------------------------------------------------------------
+    # --- Commands --------- --------------------------------------------------------------------
 
     async def reached(self, within: float) -> None:
-        """Return once its monitor has answered, or it has ended.
-
-        Raises VmUnresponsiveError: neither in time.
-        """
+        """Wait until the monitor responds or QEMU exits. Raises VmUnresponsiveError on timeout."""
         with trio.move_on_after(within):
             async with trio.open_nursery() as nursery:
                 for event in (self._reached, self.ended):
                     nursery.start_soon(_cancel_after, event, nursery.cancel_scope)
             return
         raise VmUnresponsiveError(
-            f"QEMU of {self.name} does not answer", why=f"it had {within:g} s"
+            f"QEMU of {self.name} is not responding", why=f"timed out after {within:g} s"
         )
 
     async def started(self, stall_seconds: float) -> None:
-        """As :meth:`reached`, for a QEMU that was just launched: it gets more time while it works."""
+        """Wait for a new QEMU's monitor, extending the timeout while it makes progress."""
         longest = scaled_seconds(LONGEST_START_SECONDS, self._memory_bytes)
         began = trio.current_time()
         async with trio.open_nursery() as nursery:
@@ -344,9 +340,9 @@ class Guest:
             nursery.cancel_scope.cancel()
         if not (self._reached.is_set() or self.ended.is_set()):
             raise VmUnresponsiveError(
-                f"QEMU of {self.name} does not answer",
-                why=f"it had {trio.current_time() - began:.0f} s",
-                remedy="look for a disk or a network file system that hangs",
+                f"QEMU of {self.name} is not responding",
+                why=f"timed out after {trio.current_time() - began:.0f} s",
+                remedy="check for a hung disk or network file system",
             )
 
     async def execute(
@@ -357,13 +353,12 @@ class Guest:
         wait_while_busy: bool = True,
         **options: Any,
     ) -> Any:
-        """See :meth:`Monitor.execute`. A busy QEMU is waited for, unless the caller has others to attend
-        to."""
+        """Run a QMP command (:meth:`Monitor.execute`), by default waiting while QEMU is busy."""
         if self._monitor is None:
             raise VmUnresponsiveError(
                 f"cannot reach QEMU of {self.name}",
-                why=self.why or f"it is {self.state}",
-                remedy="`novacron vm stop --force` ends it",
+                why=self.why or f"the VM is {self.state}",
+                remedy="stop the VM with `novacron vm stop --force`",
             )
         pid = self.process.pid if wait_while_busy else None
         return await self._monitor.execute(command, arguments, pid=pid, **options)
@@ -381,7 +376,7 @@ class Guest:
             yield False
 
     async def port(self, port: int) -> trio.abc.HalfCloseableStream:
-        """A connection to a TCP port of the guest. Raises VmUnresponsiveError."""
+        """Connect to a TCP port of the guest. Raises VmUnresponsiveError."""
         return await open_port(self, port, self.addresses)
 
     async def pause(self) -> None:
@@ -390,10 +385,7 @@ class Guest:
             self._set("paused", "")
 
     async def resume(self) -> None:
-        """Continue a paused guest, or wake a suspended one.
-
-        Raises VmConflictError: QEMU refuses, and says why.
-        """
+        """Resume a paused VM, or wake a suspended one. Raises VmConflictError if QEMU refuses."""
         try:
             before = await self._query_status()
             await self.execute("cont")
@@ -407,9 +399,10 @@ class Guest:
             self._clock_behind.set()
 
     async def reactivate_disks(self, within: float) -> None:
-        """Make QEMU take back the disks that it released when it saved the memory; the VM stays paused.
+        """Make QEMU reacquire the disks that it released on saving memory; the VM stays paused.
 
-        Only ``cont`` does that, and permits another migration. ``stop`` is already in QEMU's socket by
+        Only ``cont`` does that, and permits another migration. ``stop`` is already in QEMU's socket
+        by
         then, so the vCPUs run for an instant even if this node is slow or dies.
         """
         self._reactivating = True
@@ -423,7 +416,7 @@ class Guest:
         return str((await self.execute("query-status"))["status"])
 
     async def ask_to_shut_down(self) -> None:
-        """Once, by its power button and its agent: guests differ in which they react to."""
+        """Request a shutdown through both ACPI and the guest agent; guests may ignore either."""
         if self.state == "paused":
             await self.resume()
         await self.execute("system_powerdown", wait_while_busy=False)
@@ -431,12 +424,12 @@ class Guest:
             await self.agent.shut_down()
 
     async def end(self) -> None:
-        """End the process now, with its disks written out if QEMU still can.
+        """Terminate QEMU now, flushing its disks if it still can.
 
-        Raises VmUnresponsiveError: even the kernel cannot end it, as when its disk hangs.
+        Raises VmUnresponsiveError: the process survives SIGKILL, as when its disk hangs.
         """
         if not self.held:
-            # One that was stopped by a signal can neither write out nor end.
+            # A process stopped by a signal can neither flush nor exit.
             await self._signal(signal.SIGCONT)
         if self._monitor is not None and not self.held:
             with contextlib.suppress(VmError):
@@ -449,24 +442,24 @@ class Guest:
             await self.ended.wait()
             return
         raise VmUnresponsiveError(
-            f"{self.name} does not end",
-            why=f"its process {self.process.pid} was killed and is still there",
-            remedy="look for a disk or a network file system that hangs",
+            f"cannot terminate {self.name}",
+            why=f"QEMU process {self.process.pid} still exists after SIGKILL",
+            remedy="check for a hung disk or network file system",
         )
 
     async def kill(self) -> None:
-        """Without a chance to write anything any more."""
+        """Send SIGKILL to QEMU, so that it cannot write anything more."""
         await self._signal(signal.SIGKILL)
 
     async def _signal(self, number: signal.Signals) -> None:
         with contextlib.suppress(ProcessLookupError):
             descriptor = pidfd_open(self.process.pid)
             try:
-                # Looked at through the descriptor's lifetime, so that no other process is hit.
+                # Checked while the pidfd is open, so that a reused pid is never signalled.
                 if is_running(self.process.pid, self.process.started):
                     pidfd_send_signal(descriptor, number)
             except PermissionError:
-                # QEMU runs as another user than this node; the launcher may.
+                # QEMU runs as another user; the launcher has permission.
                 with contextlib.suppress(VmError):
                     await self._kill(self.id, number)
             finally:
@@ -474,7 +467,7 @@ class Guest:
 
 
 def _disk_name(block: JsonObject) -> str:
-    """The disk's name for an entry of query-block: its device lies at ``/machine/peripheral/device-NAME``."""
+    """Return a block entry's disk name, from its path ``/machine/peripheral/device-NAME``."""
     found = re.search(r"device-([^/]+)", block.get("qdev", ""))
     return found[1] if found else "a disk"
 
