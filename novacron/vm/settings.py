@@ -78,13 +78,13 @@ class Setting:
 
 
 class HardwareSettings:
-    """What QEMU takes when it starts. A snapshot keeps these, and a restore brings them back."""
+    """Settings that apply when QEMU starts. Snapshots save and restore them."""
 
     cpus: Annotated[
         int,
         Setting(
             "Number of vCPUs.",
-            Option("--cpus", "number of vCPUs (default of a new one: 1)", "hardware", "N"),
+            Option("--cpus", "number of vCPUs (default for a new VM: 1)", "hardware", "N"),
             in_every_release=True,
             ge=1,
             le=255,
@@ -97,7 +97,7 @@ class HardwareSettings:
             "another model of QEMU, in any letter case. Flags may follow, as in Haswell,+pcid.",
             Option(
                 "--cpu-model",
-                "auto (the best that all nodes have; default of a new one), x86-64-v2, x86-64-v3, "
+                "auto (the best that all nodes have; default for a new VM), x86-64-v2, x86-64-v3, "
                 "x86-64-v4, host or another model of QEMU; flags may follow: Haswell,+pcid",
                 "hardware",
                 "MODEL",
@@ -112,7 +112,10 @@ class HardwareSettings:
         Setting(
             "Memory, in bytes.",
             Option(
-                "--memory", "for example 2G, 512M (default of a new one: 1G)", "hardware", "SIZE"
+                "--memory",
+                "RAM size, such as 2G or 512M (default for a new VM: 1G)",
+                "hardware",
+                "SIZE",
             ),
             initial=1024 * MIB,
             in_every_release=True,
@@ -122,13 +125,13 @@ class HardwareSettings:
     ]
     firmware: Annotated[
         Literal["bios", "uefi"],
-        Setting("What the VM starts with.", editable=False, listed=False, in_every_release=True),
+        Setting("Boot firmware.", editable=False, listed=False, in_every_release=True),
     ] = "bios"
     append: Annotated[
         str,
         Setting(
-            "The kernel's command line.",
-            Option("--append", "the kernel's command line", "hardware", "TEXT"),
+            "Kernel command line.",
+            Option("--append", "kernel command line", "hardware", "TEXT"),
             listed=False,
             in_every_release=True,
             max_length=2000,
@@ -137,8 +140,10 @@ class HardwareSettings:
     display: Annotated[
         Literal["none", "vnc"],
         Setting(
-            "Whether it has a screen.",
-            Option("--display", "a screen (default of a new one: with --iso)", "hardware"),
+            "Graphical display of the VM.",
+            Option(
+                "--display", "graphical display (default for a new VM: vnc with --iso)", "hardware"
+            ),
             listed=False,
             in_every_release=True,
         ),
@@ -151,10 +156,10 @@ class PolicySettings:
     restart: Annotated[
         Literal["always", "on-failure", "no"],
         Setting(
-            "When it is started again after it ended by itself.",
+            "When to restart the VM after it exits on its own.",
             Option(
                 "--restart",
-                "when it is started again after it ended by itself (default of a new one: on-failure)",
+                "when to restart the VM after it exits on its own (default for a new VM: on-failure)",
             ),
             in_every_release=True,
         ),
@@ -162,26 +167,25 @@ class PolicySettings:
     autostart: Annotated[
         Literal["last", "always", "never"],
         Setting(
-            "Whether it is started with the node. last: if it ran when the node went down.",
+            "Whether the VM starts with the node. last: if it was running when the node went down.",
             Option(
                 "--autostart",
-                "whether it starts with the node; last: if it ran before (default of a new one: last)",
+                "whether the VM starts with the node; last: if it was running (default for a new VM: last)",
             ),
-            in_edit="Whether it is started with the node.",
+            in_edit="Whether the VM starts with the node.",
             in_every_release=True,
         ),
     ] = "last"
     after: Annotated[
         tuple[str, ...],
         Setting(
-            "VMs that are ready before it is started with the node.",
+            "VMs that must be ready before this VM autostarts.",
             Option(
                 "--after",
-                "VM that is ready before this one is started with the node; may be given again",
+                "VM that must be ready before this VM autostarts; repeatable",
                 metavar="VM",
             ),
-            in_edit="All VMs that are ready before it is started.",
-            in_view="VMs that are ready before it is started.",
+            in_edit="All VMs that must be ready before this VM autostarts.",
             in_every_release=True,
             item_limits=REFERENCE_LIMITS,
             max_length=64,
@@ -190,15 +194,15 @@ class PolicySettings:
     ready: Annotated[
         str,
         Setting(
-            "When it counts as ready: started, agent (the guest agent answers), or tcp:PORT (the guest "
-            "answers there).",
+            "When the VM counts as ready: started, agent (the guest agent responds), or tcp:PORT "
+            "(the port accepts connections).",
             Option(
                 "--ready",
-                "when it counts as ready: it started, its guest agent answers, a port of it answers",
+                "when the VM counts as ready: once started, or once its guest agent or a TCP port responds",
                 metavar="started|agent|tcp:PORT",
             ),
-            in_edit="When it counts as ready.",
-            in_view="When it counts as ready: started, agent or tcp:PORT.",
+            in_edit="When the VM counts as ready.",
+            in_view="When the VM counts as ready: started, agent or tcp:PORT.",
             in_every_release=True,
             pattern=r"^(started|agent|tcp:[0-9]{1,5})$",
         ),
@@ -206,15 +210,15 @@ class PolicySettings:
     near: Annotated[
         tuple[str, ...],
         Setting(
-            "VMs that it works with: it goes to the same node, or one close to it.",
+            "Affinity: place this VM on the same node as these VMs, or a nearby one.",
             Option(
                 "--near",
-                "VM that it works with: the same node, or one close to it; may be given again",
+                "affinity: place on the same node as this VM, or a nearby one; repeatable",
                 "placement",
                 "VM",
             ),
-            in_edit="All VMs that it works with.",
-            in_view="VMs that it works with.",
+            in_edit="All VMs to place this VM near.",
+            in_view="VMs to place this VM near.",
             item_limits={"pattern": NAME_PATTERN},
             max_length=64,
         ),
@@ -222,14 +226,14 @@ class PolicySettings:
     away_from: Annotated[
         tuple[str, ...],
         Setting(
-            "VMs that are not to be on the same node.",
+            "Anti-affinity: VMs that must not share a node with this VM.",
             Option(
                 "--away-from",
-                "VM that is not to be on the same node; may be given again",
+                "anti-affinity: do not place on the same node as this VM; repeatable",
                 "placement",
                 "VM",
             ),
-            in_edit="All VMs that are not to be on the same node.",
+            in_edit="All VMs that must not share a node with this VM.",
             item_limits={"pattern": NAME_PATTERN},
             max_length=64,
         ),
@@ -237,29 +241,29 @@ class PolicySettings:
     where: Annotated[
         dict[str, str],
         Setting(
-            "Labels that its host must have, see orchestration.labels.",
+            "Labels that the VM's node must have, see orchestration.labels.",
             Option(
                 "--where",
-                "label that the node must have, see orchestration.labels; may be given again",
+                "label that the node must have, see orchestration.labels; repeatable",
                 "placement",
                 "LABEL=VALUE",
             ),
-            in_edit="All labels that its host must have.",
-            in_view="Labels that its host must have.",
+            in_edit="All labels that the VM's node must have.",
+            in_view="Labels that the VM's node must have.",
             max_length=64,
         ),
     ] = {}  # noqa: RUF012 - pydantic copies it for each record
     network_bps: Annotated[
         int,
         Setting(
-            "Bits a second of its host's network to keep free for it.",
+            "Host network bandwidth to reserve for the VM, in bits per second.",
             Option(
                 "--network-rate",
-                "kept free for it of the node's network: 800Mbit, 100M (bytes)",
+                "network bandwidth to reserve on the node: 800Mbit, 100M (bytes)",
                 "placement",
                 "RATE",
             ),
-            in_view="What is kept free for it of its host's network.",
+            in_view="Host network bandwidth reserved for the VM, in bits per second.",
             ge=0,
             lt=2**53,
         ),
@@ -267,15 +271,15 @@ class PolicySettings:
     on_node_loss: Annotated[
         Literal["restart", "wait"],
         Setting(
-            "What becomes of it when its node is lost. restart: another starts it; all of it has to lie "
-            "in shared pools, or be replicated.",
+            "Fail-over policy if the VM's node is lost. restart: start it on another node; requires "
+            "shared pools or replication.",
             Option(
                 "--on-node-loss",
-                "when its node is lost: restart it on another, if all of it lies in shared pools or is "
-                "replicated, or wait for that node (default of a new one: wait)",
+                "if the VM's node is lost: restart it on another node (requires shared pools or "
+                "replication), or wait for the node (default for a new VM: wait)",
             ),
-            in_edit="What becomes of it when its node is lost.",
-            in_view="What becomes of it when its node is lost. restart: another starts it.",
+            in_edit="Fail-over policy if the VM's node is lost.",
+            in_view="Fail-over policy if the VM's node is lost. restart: start it on another node.",
             # A QEMU that was started to outlive the launcher would do so unfenced.
             restart_for=("restart",),
         ),
@@ -283,15 +287,14 @@ class PolicySettings:
     replicate_seconds: Annotated[
         int,
         Setting(
-            "How often its disks are copied to another node; 0: never.",
+            "Seconds between replications of the VM's disks to another node; 0: never.",
             Option(
                 "--replicate",
-                "copy what changed on its disks to another node that often: 30s, 5m, 1h; off: no "
-                "replica (default of a new one)",
+                "replicate disk changes to another node at this interval: 30s, 5m, 1h; off: no "
+                "replica (default for a new VM)",
                 metavar="INTERVAL",
             ),
-            in_edit="How often its disks are copied to another node; 0: never, and its replica is "
-            "removed.",
+            in_edit="Seconds between replications of the VM's disks; 0: stop and remove the replica.",
             ge=0,
             le=MAX_REPLICATION_INTERVAL_SECONDS,
         ),
@@ -299,11 +302,11 @@ class PolicySettings:
     on_host_shutdown: Annotated[
         Literal["migrate", "stay"],
         Setting(
-            "Whether it migrates to another node before its host shuts down or reboots.",
+            "Whether the VM migrates to another node before its host shuts down or reboots.",
             Option(
                 "--on-host-shutdown",
-                "whether it migrates to another node before its host shuts down or reboots, and back "
-                "afterwards (default of a new one: stay)",
+                "whether the VM migrates to another node before its host shuts down or reboots, and "
+                "back afterwards (default for a new VM: stay)",
             ),
         ),
     ] = "stay"
@@ -323,13 +326,13 @@ class Declaration(Record):
     name: str
     type: Any
     default: Any
-    """That of a new VM."""
+    """The default for a new VM."""
     hardware: bool
     setting: Setting
     spec_version: int
 
     def needs_restart(self, value: object) -> bool:
-        """Whether a running VM takes *value* only when it restarts."""
+        """Return whether setting *value* takes effect only when the VM restarts."""
         return self.hardware or value in self.setting.restart_for
 
 
@@ -351,7 +354,7 @@ SETTINGS: Final[Mapping[str, Declaration]] = _declarations()
 
 
 def version_of_settings(values: Mapping[str, Any]) -> int:
-    """The lowest spec version for the settings in a request or a view."""
+    """Return the lowest spec version that supports the settings in a request or view."""
     used = [
         one for name, one in SETTINGS.items() if values.get(name) not in (None, [], one.default)
     ]

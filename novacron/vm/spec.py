@@ -20,31 +20,31 @@ def new_id() -> str:
 
 
 def next_generation(current: int) -> int:
-    """At least the time in milliseconds: a VM loses its generation on a node of an older release."""
+    """Return a VM's next generation, at least the time in ms because older nodes drop it."""
     return max(current + 1, int(time.time() * 1000))
 
 
 class Stored(BaseModel):
-    """A record that is kept as JSON. Copies with changes are made by ``model_copy(update=…)``."""
+    """An immutable record stored as JSON. Use ``model_copy(update=…)`` to change it."""
 
     model_config = ConfigDict(extra="ignore", frozen=True, defer_build=True)
 
 
 class Disk(Stored):
-    """One disk of a machine."""
+    """One disk of a VM."""
 
     id: str = Field(default_factory=new_id)
     name: str
-    """Unique in the machine: root, data, iso, …; also the serial number that the guest sees."""
+    """Unique in the VM: root, data, iso, …; also the serial number that the guest sees."""
     pool: str = "local"
     file: str
-    """Relative to the pool's directory: ``machines/ID/root.qcow2``, the layer that is written, or
-    ``images/FILE`` of a cdrom."""
+    """Relative to the pool: the active overlay ``machines/ID/root.qcow2``, or an ISO
+    ``images/FILE``."""
     format: Literal["qcow2", "raw"] = "qcow2"
     size_bytes: int
     kind: Literal["disk", "cdrom", "seed"] = "disk"
     image: str | None = None
-    """Id of the image it was cloned from, or that a cdrom shows."""
+    """The id of the base image, or of the ISO in a CD-ROM drive."""
     slot: int
     """PCI slot, 10 to 28, for as long as the disk exists; of a cdrom the IDE unit."""
     ejected: Annotated[bool, Since(2, "an empty CD-ROM drive")] = False
@@ -52,7 +52,7 @@ class Disk(Stored):
 
 
 class Publish(Stored):
-    """A port of the guest that the host answers for."""
+    """A host port that is forwarded to a guest port."""
 
     protocol: Literal["tcp", "udp"] = "tcp"
     host_address: str = "127.0.0.1"
@@ -61,7 +61,7 @@ class Publish(Stored):
 
 
 class Nic(Stored):
-    """One network card."""
+    """One NIC of a VM."""
 
     id: str = Field(default_factory=new_id)
     kind: Literal["user", "bridge"] = "user"
@@ -75,8 +75,7 @@ class Hardware(Stored, HardwareSettings):
     """The hardware that a guest sees. Saved memory fits only the same hardware."""
 
     machine_type: str = ""
-    """QEMU's versioned one, such as pc-i440fx-7.2. Changes only when the guest boots on a QEMU that
-    lacks it."""
+    """Such as pc-i440fx-7.2. Changes only when the guest boots on a QEMU that lacks it."""
     kernel: str | None = None
     """Ids of images of the kind ``boot``."""
     initrd: str | None = None
@@ -84,7 +83,7 @@ class Hardware(Stored, HardwareSettings):
     nics: tuple[Nic, ...] = ()
 
     def published_ports(self) -> list[Publish]:
-        """Those that the host forwards. Earlier releases also stored ports for NICs on a bridge."""
+        """Return the forwarded ports, ignoring those that earlier releases stored for bridged NICs."""
         return [port for nic in self.nics if nic.kind == "user" for port in nic.publish]
 
 
@@ -96,19 +95,19 @@ class Displaced(Stored):
 
     reason: DisplacedBy
     scope: Literal["state", "disk"] = "state"
-    """state: all disks of the VM. disk: one that was taken from it."""
+    """state: all disks of the VM. disk: one removed disk."""
     expires_at: float
     """Seconds since the epoch, by the clock of the node that displaced it."""
 
 
 class Snapshot(Stored):
-    """A machine's state at one time: the layers below the ones written since, and its memory."""
+    """A VM's state at one point in time: its disks' backing files, and optionally its memory."""
 
     id: str = Field(default_factory=new_id)
     name: str
     created_at: float = Field(default_factory=time.time)
     parent: str | None = None
-    """Id of the snapshot that the disks stood on when it was taken."""
+    """The id of the snapshot that backed the disks when this one was taken."""
     disks: dict[str, str]
     """Disk id to the file that held its content, relative to its pool's directory."""
     memory: str | None = None
@@ -117,7 +116,7 @@ class Snapshot(Stored):
     """The size of that file."""
     paused_seconds: float = 0.0
     hardware: Hardware | None = None
-    """The machine's, then; None: as it is now."""
+    """The VM's hardware at the time; None means the current hardware."""
     state_files: Annotated[dict[str, str], Since(FIRST_SPEC_VERSION)] = {}
     """The name of each state file, such as the UEFI variables, to its copy in the VM's pool."""
     temporary: Annotated[bool, Since(FIRST_SPEC_VERSION)] = False
@@ -126,63 +125,64 @@ class Snapshot(Stored):
     """An older node keeps an entry of the trash as an ordinary snapshot."""
 
     def saved_files(self) -> list[str]:
-        """Its files in the VM's pool besides the overlays."""
+        """Return the snapshot's memory and state files, in the VM's pool."""
         return [*filter(None, [self.memory]), *self.state_files.values()]
 
 
 class Move(Stored):
-    """A machine on its way between two nodes, as each of them has it on record."""
+    """A migration of a VM between two nodes, as each of them records it."""
 
     id: str
-    """The same on both."""
+    """The same on both nodes."""
     node: str
     """Id of the other node."""
     node_name: str
     state: Literal["arriving", "arrived", "leaving"]
-    """leaving: the other node may run it already, and nobody may run it here."""
+    """leaving: the destination may already run the VM, so it must not start here."""
     shared: tuple[str, ...] = ()
     """Pools that both nodes mount, where its files stay."""
     drained: bool = False
-    """Whether it came because its node was drained, which may want it back."""
+    """Whether a drain caused the migration, so that the VM may migrate back."""
 
 
 class Taken(Stored):
-    """Where a machine was until its node was lost."""
+    """A fail-over: the lost node that the VM was taken over from."""
 
     node: str
-    """Its id."""
+    """The lost node's id."""
     node_name: str
     at: float
     """Seconds since the epoch."""
     replica_at: float | None = None
-    """As of when its disks were, if it went on from a replica."""
+    """The time of the replica that the VM was started from, if any."""
     locks: Annotated[bool, Since(FIRST_SPEC_VERSION)] = False
     """Whether QEMU locks its volumes again, since the lost node's QEMU has released them."""
 
 
 class VmSpec(Hardware, PolicySettings):
-    """What the operator wants of a VM. Its plain settings are in :mod:`novacron.vm.settings`."""
+    """The desired configuration of a VM. Plain settings are in :mod:`novacron.vm.settings`."""
 
     spec_version: int = FIRST_SPEC_VERSION
     """In JSON, the lowest version that holds this spec. In memory, ask ``required_version``."""
     name: str
     pool: str = "local"
-    """Where its directory lies."""
+    """The pool that holds the VM's directory."""
     image: str | None = None
-    """Name of the image it was created from, for people."""
+    """The name of the image that the VM was created from; for display only."""
     ssh_keys: tuple[str, ...] = ()
     user_data: str = ""
     instance_id: Annotated[str | None, Since(2, "the cloud-init instance id of an imported VM")] = (
         None
     )
-    """What cloud-init knows the guest by; with another one it provisions it again. None: the VM's id."""
+    """The cloud-init instance id; a change provisions the guest again. None means the VM's id."""
     related_ids: Annotated[dict[str, str], Since(FIRST_SPEC_VERSION)] = {}
     """The ids of the VMs that ``after``, ``near`` and ``away_from`` name, by name."""
 
     @field_validator("spec_version")
     @classmethod
     def _keep_only_newer(cls, stated: int) -> int:
-        """Any other follows from the fields, and would make equal specs differ."""
+        """Retain only a newer release's version; others are derived and would make equal specs
+        differ."""
         return stated if stated > SPEC_VERSION else FIRST_SPEC_VERSION
 
     @field_serializer("spec_version")
@@ -191,37 +191,37 @@ class VmSpec(Hardware, PolicySettings):
 
 
 class Vm(VmSpec):
-    """A VM's spec with the status that the node keeps for it. What it is doing is asked of its QEMU."""
+    """A VM's spec and its stored status. The run state comes from its QEMU."""
 
     id: str = Field(default_factory=new_id)
     created_at: float = Field(default_factory=time.time)
     snapshots: tuple[Snapshot, ...] = ()
     current: str | None = None
-    """Id of the snapshot that the disks stand on."""
+    """The id of the snapshot that backs the disks."""
 
     wanted: Literal["running", "stopped"] = "stopped"
     """The state that the operator asked for last."""
     restart_needed: bool = False
-    """Whether it runs, and was changed in what its QEMU takes only when it starts."""
+    """Whether the running VM has changes that need a restart."""
     taken: Taken | None = None
-    """How it came here, if so."""
+    """The fail-over that brought the VM here, if any."""
     earlier_takeover: Annotated[Taken | None, Since(FIRST_SPEC_VERSION)] = None
     """The last fail-over before a migration. Only shown: :attr:`taken` decides about locks and ownership."""
     move: Move | None = None
-    """The last one between nodes, while it matters."""
+    """The latest migration, while it is relevant."""
     generation: Annotated[int, Since(FIRST_SPEC_VERSION)] = 0
-    """Set by :func:`next_generation` whenever it comes to another node."""
+    """Set by :func:`next_generation` whenever the VM changes nodes."""
 
     def current_generation(self) -> int:
-        """Of two nodes that have a record of the VM, the one with the greater generation had it last."""
-        # Older releases count none, but note the time of a fail-over.
+        """Return the VM's generation; of two nodes, the one with the greater owned it last."""
+        # Older releases have no generation, but record the time of a fail-over.
         return self.generation or (int(self.taken.at * 1000) if self.taken else 0)
 
     def last_takeover(self) -> Taken | None:
         return self.taken or self.earlier_takeover
 
     def visible_snapshots(self) -> list[Snapshot]:
-        """Its snapshots without the entries of the trash."""
+        """Return the VM's snapshots, excluding trash entries."""
         return [snapshot for snapshot in self.snapshots if snapshot.displaced is None]
 
     def hardware(self) -> Hardware:
@@ -230,14 +230,14 @@ class Vm(VmSpec):
         )
 
     def with_hardware(self, hardware: Hardware) -> Self:
-        """The same machine with other *hardware*."""
+        """Return a copy of the VM with different *hardware*."""
         return self.model_copy(
             update={name: getattr(hardware, name) for name in Hardware.model_fields}
         )
 
 
 class Image(Stored):
-    """A file that machines start from: a disk image, an installation medium, a kernel."""
+    """A file that VMs start from: a disk image, an ISO or a kernel."""
 
     id: str = Field(default_factory=new_id)
     name: str

@@ -1,7 +1,7 @@
-"""The guest agent: what a guest says and does through QEMU's own program inside of it.
+"""The client for the QEMU guest agent.
 
-The guest controls the agent's port and can write anything to it. Every answer is validated here, and an
-invalid one counts as no agent.
+The guest can write anything to the agent's port. Every response is validated here, and an invalid
+one counts as no agent.
 """
 
 from __future__ import annotations
@@ -30,18 +30,18 @@ DEADLINE = 5.0
 STALL_SECONDS = 30.0
 """How long the agent may be silent while a command's input or output is transferred."""
 MAX_INPUT_BYTES = 32 * MIB
-"""Of a command. The agent parses at most 64 MiB, in base64."""
+"""Of a command's stdin. The agent parses at most 64 MiB, in base64."""
 MAX_OUTPUT_BYTES = 16 * MIB
 """Of each of a command's two outputs: the agent discards the rest."""
 MAX_ANSWER_BYTES = 4 * MIB
 MAX_RESULT_BYTES = 3 * MAX_OUTPUT_BYTES
-"""Of the answer with both outputs, in base64."""
+"""Of the response with both outputs, in base64."""
 MAX_STALE_LINES = 100
-"""Skipped before a conversation. An abandoned one leaves two."""
+"""Skipped at the start of a session. An abandoned session leaves two."""
 MAX_SYNC_BYTES = 100
 PIECE_BYTES = 65536
 MAX_JSON_VALUES = 100_000
-"""In one answer. Millions would stall the node's event loop, and take gigabytes to parse."""
+"""Per response. Millions would stall the node's event loop, and take gigabytes to parse."""
 MAX_ADDRESSES = 64
 """Reported for one guest: they are sent to every node with the list of VMs."""
 MAX_ERROR_CHARACTERS = 500
@@ -99,7 +99,7 @@ class Interface(Record):
 
 
 class Ended(Record):
-    """How a program in the guest ended, and what it said."""
+    """The exit code and output of a program run in the guest."""
 
     exit_code: int
     stdout: bytes
@@ -109,7 +109,7 @@ class Ended(Record):
 
 
 class GuestAgent:
-    """The agent behind the socket *path*. One conversation at a time: that is all QEMU's port has."""
+    """A guest agent client on the socket *path*. QEMU's port allows one session at a time."""
 
     def __init__(self, path: Path, name: str) -> None:
         self._path = path
@@ -117,7 +117,7 @@ class GuestAgent:
         self._turn = trio.Lock()
 
     async def answers(self, within: float = DEADLINE) -> bool:
-        """Whether there is an agent that answers."""
+        """Return whether the guest agent responds."""
         try:
             async with self._conversation(within):
                 return True
@@ -127,21 +127,19 @@ class GuestAgent:
     async def call(self, command: str, within: float = DEADLINE, **arguments: Any) -> Any:
         """Send one command to the agent and return its result, which the caller must validate.
 
-        Raises:
-          VmUnresponsiveError: there is none, or it does not answer in time.
-          VmError: it refused.
+        Raises VmUnresponsiveError if the agent is absent or times out, and VmError if it refuses.
         """
         async with self._conversation(within) as conversation:
             return await conversation.ask(command, arguments)
 
     @asynccontextmanager
     async def reserved(self) -> AsyncIterator[GuestAgent]:
-        """Make all other callers wait during the block, and yield the agent to use in it."""
+        """Lock the guest agent during the block, and yield the client to use inside it."""
         async with self._turn:
             yield GuestAgent(self._path, self._name)
 
     async def shut_down(self) -> None:
-        """Ask the guest to power off. The agent does not answer that when it works."""
+        """Ask the guest to power off. On success the agent sends no response."""
         async with self._conversation(DEADLINE) as conversation:
             await conversation.tell("guest-shutdown", {"mode": "powerdown"})
 
@@ -152,12 +150,12 @@ class GuestAgent:
             await conversation.ask("guest-set-time", {"time": time.time_ns()})
 
     async def run(self, command: Sequence[str], data: bytes | None, within: float) -> Ended:
-        """Run a program in the guest, and return all of its output.
+        """Run a program in the guest and return its exit code and output.
 
         Raises:
-          VmUnresponsiveError: no agent, or the program takes longer; it is left running.
-          VmConflictError: the guest has no such program.
-          VmOutputError: it ran, but its output is too large or was lost.
+          VmUnresponsiveError: there is no agent, or the program timed out; it is left running.
+          VmConflictError: the program was not found.
+          VmOutputError: the output is too large or was lost.
         """
         pid = await self._spawn(command, data, within)
         with trio.move_on_after(within):
@@ -165,15 +163,15 @@ class GuestAgent:
             if ended.truncated:
                 raise VmOutputError(
                     f"the output of {command[0]} in {self._name} is too large",
-                    why=f"the command ended with status {ended.exit_code}, but the guest agent "
-                    f"passes on only output of less than {MAX_OUTPUT_BYTES // MIB} MiB",
+                    why=f"the command exited with status {ended.exit_code}, but the guest agent "
+                    f"only returns output below {MAX_OUTPUT_BYTES // MIB} MiB",
                     remedy="write the output to a file in the guest, or use `novacron vm ssh`",
                 )
             return ended
         raise VmUnresponsiveError(
-            f"{command[0]} has not ended in {self._name}",
-            why=f"after {within:g} s it is still running, or its output has not arrived",
-            remedy="give it longer with --timeout, or run it in the background",
+            f"{command[0]} did not finish in {self._name}",
+            why=f"timed out after {within:g} s waiting for the command or its output",
+            remedy="raise --timeout, or run the command in the background",
         )
 
     async def _spawn(self, command: Sequence[str], data: bytes | None, within: float) -> int:
@@ -196,20 +194,20 @@ class GuestAgent:
                         raise VmConflictError(
                             f"cannot run {command[0]} in {self._name}",
                             why=exc.why,
-                            remedy="name a program that the guest has, by its path if need be",
+                            remedy="check that the program exists in the guest, or use its full path",
                         ) from exc
                 await trio.sleep(0.1)
         raise VmUnresponsiveError(
             f"cannot run {command[0]} in {self._name}",
             why="the guest agent is busy, or the guest's file systems are frozen",
-            remedy="give it longer with --timeout",
+            remedy="raise --timeout",
         )
 
     async def _exit_status(self, program: str, pid: int) -> _ExecStatus:
         pause_seconds = 0.01
         while True:
             try:
-                # Each in a conversation of its own: others get their turn in between.
+                # One session per poll, so that other callers can run in between.
                 answer = await self._transfer("guest-exec-status", {"pid": pid}, MAX_RESULT_BYTES)
             except VmUnresponsiveError as exc:
                 # The guest may just be busy with the program.
@@ -231,12 +229,12 @@ class GuestAgent:
             pause_seconds = min(0.5, pause_seconds * 1.5)
 
     async def _transfer(self, command: str, arguments: JsonObject, max_bytes: int) -> Any:
-        """As :meth:`call`, but for as long as bytes flow: the agent hands a result over only once."""
+        """Run an agent command that times out only when stalled: results are delivered only once."""
         async with self._conversation(DEADLINE, patient=True) as conversation:
             return await conversation.ask(command, arguments, max_bytes)
 
     async def interfaces(self) -> list[Interface]:
-        """The guest's network interfaces, without its loopback."""
+        """Return the guest's network interfaces, except loopback."""
         answer = await self.call("guest-network-get-interfaces")
         found = []
         room = MAX_ADDRESSES
@@ -258,7 +256,7 @@ class GuestAgent:
 
     def _invalid_answer(self) -> VmUnresponsiveError:
         return VmUnresponsiveError(
-            f"the guest agent of {self._name} sent an invalid answer",
+            f"the guest agent of {self._name} sent an invalid response",
             why="the program on the agent's port does not follow the protocol of qemu-guest-agent",
             remedy="restart qemu-guest-agent in the guest",
         )
@@ -267,7 +265,7 @@ class GuestAgent:
     async def _conversation(
         self, within: float, *, patient: bool = False
     ) -> AsyncIterator[_Conversation]:
-        """*patient*: *within* applies to the handshake alone; the caller limits the whole."""
+        """Open a guest agent session. With *stall_only*, *within* limits only the handshake."""
         stream: trio.SocketStream | None = None
         try:
             with trio.fail_after(math.inf if patient else within) as scope:
@@ -283,8 +281,8 @@ class GuestAgent:
             raise self._invalid_answer() from exc
         except (trio.TooSlowError, trio.BrokenResourceError, OSError) as exc:
             raise VmUnresponsiveError(
-                f"the guest agent of {self._name} does not answer",
-                why="the guest has none, or is not up yet",
+                f"the guest agent of {self._name} is not responding",
+                why="the agent is not installed, or the guest is still booting",
                 remedy="install qemu-guest-agent in the guest, or wait",
             ) from exc
         finally:
@@ -307,9 +305,9 @@ class _Conversation:
             self._scope.deadline = trio.current_time() + STALL_SECONDS
 
     async def synchronise(self) -> None:
-        """Leave behind what an earlier conversation did not read to its end."""
+        """Discard any unread responses from an earlier session."""
         number = secrets.randbelow(2**31)
-        # 0xFF makes the agent drop half a command, and precedes its answer to this one.
+        # 0xFF makes the agent drop a partial command, and precedes its response to this one.
         await self._stream.send_all(b"\xff" + _message("guest-sync-delimited", {"id": number}))
         room_bytes = MAX_RESULT_BYTES
         for _ in range(MAX_STALE_LINES):
@@ -318,7 +316,7 @@ class _Conversation:
             with suppress(ValueError):
                 if _parse(line.rpartition(b"\xff")[2]).get("return") == number:
                     return
-        raise ValueError("the handshake was not answered")
+        raise ValueError("no response to the handshake")
 
     async def ask(
         self, command: str, arguments: JsonObject, max_bytes: int = MAX_ANSWER_BYTES
@@ -329,10 +327,10 @@ class _Conversation:
             case {"error": {"desc": str(reason)}}:
                 # It reaches logs and terminals.
                 shown = (one if one.isprintable() else " " for one in reason[:MAX_ERROR_CHARACTERS])
-                raise VmError(f"the guest refused {command}", why="".join(shown))
+                raise VmError(f"the guest agent rejected {command}", why="".join(shown))
             case {"return": result}:
                 return result
-        raise ValueError("the answer has neither a result nor an error")
+        raise ValueError("the response has neither a result nor an error")
 
     async def tell(self, command: str, arguments: JsonObject) -> None:
         message = memoryview(_message(command, arguments))
@@ -341,32 +339,31 @@ class _Conversation:
             self._progressed()
 
     async def _line(self, max_bytes: int, keep_bytes: int = 0) -> tuple[bytes, int]:
-        """The next line, or only its last *keep_bytes*, and its whole length."""
+        """Return the next line, or only its last *keep_bytes*, and its full length."""
         line, length = bytearray(), 0
         while True:
             piece, newline, self._rest = self._rest.partition(b"\n")
             line += piece
             length += len(piece)
             if length > max_bytes:
-                raise ValueError("the answer is too long")
+                raise ValueError("the response is too long")
             if keep_bytes:
                 del line[:-keep_bytes]
             if newline:
                 return bytes(line), length
             self._rest = bytes(await self._stream.receive_some(PIECE_BYTES))
             if not self._rest:
-                raise trio.BrokenResourceError("the port was closed")
+                raise trio.BrokenResourceError("the guest agent port was closed")
             self._progressed()
 
 
 def _is_frozen(refusal: VmError) -> bool:
-    """While a snapshot has the file systems frozen, the agent disables most commands."""
+    """Return whether the agent rejected a command because the file systems are frozen."""
     return "frozen state" in refusal.why
 
 
 def _is_routed(text: str) -> bool:
-    """Whether an address can be the guest's beyond its link. The node connects to these, so one that
-    means the host itself must not pass."""
+    """Return whether a guest's address is routable; the node must never connect to itself."""
     try:
         address = ipaddress.ip_address(text)
     except ValueError:
@@ -386,28 +383,28 @@ def _message(command: str, arguments: JsonObject) -> bytes:
 
 
 def _parse(line: bytes) -> JsonObject:
-    """Raises ValueError: the line is no JSON object of a reasonable size."""
+    """Parse a response. Raises ValueError unless it is a JSON object of reasonable size."""
     if sum(map(line.count, (b",", b"[", b"{"))) > MAX_JSON_VALUES:
-        raise ValueError("the answer has too many values")
+        raise ValueError("the response has too many values")
     try:
         answer = json.loads(line)
     except RecursionError:
-        raise ValueError("the answer is nested too deeply") from None
+        raise ValueError("the response is nested too deeply") from None
     if not isinstance(answer, dict):
-        raise ValueError("the answer is no JSON object")
+        raise ValueError("the response is not a JSON object")
     return answer
 
 
 def _result(status: _ExecStatus) -> Ended:
-    """Raises ValueError: the output is not base64."""
+    """Decode the status of a finished guest command. Raises ValueError for invalid base64."""
     output = base64.b64decode(status.stdout, validate=True)
     errors = base64.b64decode(status.stderr, validate=True)
     flagged = status.stdout_truncated or status.stderr_truncated
     return Ended(
-        # A program that a signal ended: as shells say it.
+        # Killed by a signal: use the shell's convention.
         128 + status.signal if status.exitcode is None else status.exitcode,
         output,
         errors,
-        # The flags alone do not tell: older agents send them as false when they have truncated.
+        # The flags are unreliable: older agents send false even after truncating.
         flagged or max(len(output), len(errors)) >= MAX_OUTPUT_BYTES,
     )

@@ -22,22 +22,22 @@ FIRMWARE = (
     ("/usr/share/OVMF/OVMF_CODE.fd", "/usr/share/OVMF/OVMF_VARS.fd"),
     ("/usr/share/edk2/ovmf/OVMF_CODE.fd", "/usr/share/edk2/ovmf/OVMF_VARS.fd"),
 )
-"""UEFI's code and the empty variables of a new machine, where Debian and Fedora put them."""
+"""The UEFI code and variables template, where Debian and Fedora install them."""
 
 
 class Qemu(Record):
     path: str
     version: tuple[int, int]
     text: str
-    """The version as it says it."""
+    """The full version string."""
     machine_type: str
-    """The newest versioned type of the plain PC."""
+    """The newest versioned ``pc`` machine type."""
     machine_types: tuple[str, ...] = ()
-    """All its versioned types of the plain PC."""
+    """All versioned ``pc`` machine types."""
 
 
 class Installed:
-    """Finds QEMU, and asks it again only after it was replaced."""
+    """Finds the QEMU binary and caches its details until it is replaced."""
 
     def __init__(self, configured: str | None) -> None:
         self._configured = configured
@@ -47,19 +47,19 @@ class Installed:
         self._cpu_models: dict[Qemu, tuple[str, ...]] = {}
 
     async def cpu_models(self) -> tuple[str, ...]:
-        """The names of its CPU models. Raises as :meth:`get`."""
+        """Return the names of QEMU's CPU models. Raises as :meth:`get`."""
         qemu = await self.get()
         if qemu not in self._cpu_models:
             self._cpu_models = {qemu: read_model_names(await _output(qemu.path, "-cpu", "help"))}
         return self._cpu_models[qemu]
 
     async def get(self) -> Qemu:
-        """Raises VmUnavailableError: there is none that can be used; says what to install."""
+        """Return the installed QEMU. Raises VmUnavailableError if it is missing or unusable."""
         path = self._configured or shutil.which(PROGRAM)
         if path is None:
             raise VmUnavailableError(
                 "QEMU is not installed on this host",
-                why=f"there is no {PROGRAM}",
+                why=f"{PROGRAM} was not found",
                 remedy=f"on Debian and Ubuntu: apt install {PACKAGE} qemu-utils",
             )
         async with self._turn:
@@ -69,7 +69,7 @@ class Installed:
                 raise VmUnavailableError(
                     "cannot use QEMU",
                     why=f"{path}: {exc.strerror}",
-                    remedy="name its program, or leave the key out",
+                    remedy="set the path of the QEMU binary, or remove the setting",
                     key="vm.qemu",
                 ) from exc
             stamp = (status.st_mtime_ns, status.st_ino)
@@ -82,16 +82,14 @@ async def _ask(path: str) -> Qemu:
     text = await _output(path, "-version")
     found = re.search(r"version (\d+)\.(\d+)[.\d]*", text)
     if found is None:
-        raise _unusable(path, "it does not tell its version")
+        raise _unusable(path, "cannot determine the QEMU version")
     version = int(found[1]), int(found[2])
     if version < OLDEST:
-        raise _unusable(
-            path, f"it is {found[0]}, and {OLDEST[0]}.{OLDEST[1]} is the oldest that will do"
-        )
+        raise _unusable(path, f"{found[0]} is too old; {OLDEST[0]}.{OLDEST[1]} is required")
     listed = await _output(path, "-machine", "help")
     newest = re.search(r"^pc\s.*alias of (pc-i440fx-\S+?)\)", listed, re.M)
     if newest is None:
-        raise _unusable(path, "it has no machine of the type pc")
+        raise _unusable(path, "the machine type pc is not supported")
     types = tuple(re.findall(r"^pc-i440fx-\S+", listed, re.M))
     return Qemu(path, version, found[0].removeprefix("version "), newest[1], types)
 
@@ -103,7 +101,7 @@ async def _output(path: str, *arguments: str) -> str:
                 [path, *arguments], capture_stdout=True, capture_stderr=True, check=False
             )
     except trio.TooSlowError:
-        raise _unusable(path, f"it did not end within {DEADLINE:g} s") from None
+        raise _unusable(path, f"timed out after {DEADLINE:g} s") from None
     except OSError as exc:
         raise _unusable(path, exc.strerror or str(exc)) from exc
     if done.returncode:
@@ -113,23 +111,20 @@ async def _output(path: str, *arguments: str) -> str:
 
 def _unusable(path: str, why: str) -> VmUnavailableError:
     return VmUnavailableError(
-        f"cannot use the QEMU {path}",
+        f"cannot use QEMU at {path}",
         why=why,
-        remedy=f"install a newer one, such as Debian's {PACKAGE}",
+        remedy=f"install a newer QEMU, such as Debian's {PACKAGE}",
         key="vm.qemu",
     )
 
 
 def firmware() -> tuple[str, str]:
-    """Files of UEFI's code and of its empty variables.
-
-    Raises VmUnavailableError: it is not installed.
-    """
+    """Return the paths of the UEFI code and variables template. Raises VmUnavailableError."""
     for code, variables in FIRMWARE:
         if os.path.exists(code) and os.path.exists(variables):
             return code, variables
     raise VmUnavailableError(
-        "UEFI is not installed on this host",
-        why=f"there is no {FIRMWARE[0][0]}",
-        remedy="on Debian and Ubuntu: apt install ovmf; or leave --uefi out",
+        "UEFI firmware is not installed on this host",
+        why=f"{FIRMWARE[0][0]} does not exist",
+        remedy="on Debian and Ubuntu: apt install ovmf; or omit --uefi",
     )

@@ -1,7 +1,6 @@
 """The client of the launcher, the small program that starts QEMU and outlives the node.
 
-Each request has a connection of its own: a program that takes long to start, because its disk does
-not answer, delays nobody else.
+Each request has its own connection, so a start that waits for a slow disk delays no other.
 """
 
 from __future__ import annotations
@@ -41,43 +40,42 @@ PROGRAM = Path(__file__).parents[1] / "novacron-launcher"
 UNIT = "novacron-launcher.service"
 
 DEADLINE = 30.0
-"""Seconds for one request; a program on a slow disk takes the longest."""
 KILL_SECONDS = 1.0
 """How long a cancelled caller waits for the launcher to kill its program."""
 LINGER = 10
-"""Seconds that a launcher of a node's own stays without clients and processes."""
+"""How long a launcher started by the node stays up without clients or processes."""
 LONGEST_REQUEST = 131072
 LONGEST_ANSWER = 262144
 WATCHED_AT_ONCE = 1000
 LOG_BYTES = 2 * 1024**2
-"""The size limit of a growing log; a longer one is put aside, in the place of the one before."""
+"""A larger log is rotated, replacing the previous one."""
 
 
 class Launch(Record):
-    """A program to be started."""
+    """A request to the launcher to start a program."""
 
     id: str
     """Letters, digits and dashes."""
     argv: tuple[str, ...]
     directory: str
-    """Where it runs; it may write there."""
+    """The working directory, which is writable."""
     memory_bytes: int = 0
-    """The size of the shared memory that it finds as descriptor 3; 0: none."""
+    """The size of the shared memory passed as descriptor 3; 0 for none."""
     log: str | None = None
-    """File that takes what it says."""
+    """The file for stdout and stderr."""
     read_write: tuple[str, ...] = ()
     """Files and directories that it may use, besides what every QEMU needs of the system."""
     read_only: tuple[str, ...] = ()
     descriptors: tuple[int, ...] = ()
-    """Descriptors of the caller that it finds as 4, 5, …"""
+    """The caller's descriptors, passed as 4, 5, …"""
     memory_max: int | None = None
-    """Most memory it may take in all, in bytes, where this host lets the launcher limit it."""
+    """The total memory limit in bytes, where the launcher can set cgroup limits."""
     cpu_max: float | None = None
-    """Most processors, likewise."""
+    """The limit in CPUs, likewise."""
     bound: bool = False
     """Whether it dies with the launcher, so that it never runs without its watchdog."""
     deadline: float | None = None
-    """See :meth:`Launcher.watch`."""
+    """See :meth:`Launcher.set_watchdog`."""
 
 
 class Child(Record):
@@ -86,15 +84,15 @@ class Child(Record):
     id: str
     pid: int
     started: int
-    """Clock ticks after the boot; with the pid this names a process for good."""
+    """Clock ticks since boot; with the pid it identifies a process uniquely."""
     ended: bool
     status: str
     """``exit 1`` or ``signal 9``; empty while it runs."""
     limited: bool
-    """Whether the limits asked for hold."""
+    """Whether the requested limits are enforced."""
 
     def is_before_exec(self) -> bool:
-        """Whether it is still a copy of the launcher, and not yet its program."""
+        """Return whether the process is still a fork of the launcher, before exec."""
         try:
             name = Path(f"/proc/{self.pid}/comm").read_bytes().strip()
         except OSError:
@@ -104,7 +102,7 @@ class Child(Record):
 
 
 class Launcher:
-    """Asks the launcher of this host, and starts one where none is run by a service manager."""
+    """The launcher's client. Starts a launcher unless a service manager runs one."""
 
     def __init__(self, settings: VmSettings, data: DataDirectory) -> None:
         self._settings = settings
@@ -114,17 +112,14 @@ class Launcher:
         self._turn = trio.Lock()
 
     async def ensure(self) -> None:
-        """Have a launcher that answers, no older than the program installed with this node.
-
-        Raises VmUnavailableError: there is none, and none can be started.
-        """
+        """Make sure that an up-to-date launcher is running. Raises VmUnavailableError."""
         version, _ = await self.hello()
         if version < await self.installed_version():
-            # One that a service manager runs knows its own program, and may refuse another.
+            # A launcher under a service manager knows its own binary, and may reject another.
             await self._ask("upgrade", *([str(PROGRAM)] if self._own else []))
 
     async def hello(self) -> tuple[int, int]:
-        """The version of the launcher that runs, and the uid that it runs QEMU as."""
+        """Return the running launcher's version and the uid that it runs QEMU as."""
         answer, _ = await self._ask("hello")
         return int(answer[0]), int(answer[2])
 
@@ -132,8 +127,7 @@ class Launcher:
         return int(await self._run("version"))
 
     async def check_visible(self) -> None:
-        """Raises VmUnavailableError: /proc hides the launcher's processes, so that a running VM would
-        count as stopped."""
+        """Raise VmUnavailableError if /proc hides the launcher's processes: VMs would seem stopped."""
         answer, _ = await self._ask("hello")
         if not is_visible(int(answer[1])):
             raise VmUnavailableError(
@@ -144,13 +138,10 @@ class Launcher:
             )
 
     async def start(self, launch: Launch) -> Child:
-        """Start a program; returns when it runs.
+        """Start a program through the launcher and return once it runs.
 
-        Where the caller is cancelled it may have been started all the same: see :meth:`children`.
-
-        Raises:
-          VmConflictError: one of this id runs.
-          VmUnavailableError: it cannot be run; says why.
+        If the caller is cancelled, it may still have started: see :meth:`children`. Raises
+        VmConflictError if the id is in use, and VmUnavailableError if the start fails.
         """
         await self.admit(*launch.read_write, launch.directory)
         await self.admit(*launch.read_only, write=False)
@@ -161,10 +152,7 @@ class Launcher:
             os.close(log)
 
     async def admit(self, *paths: str, write: bool = True) -> None:
-        """Let the user that QEMU runs as use what lies at *paths*, as new files of one that runs.
-
-        Raises VmUnavailableError: a directory above keeps it out, and is not the node's.
-        """
+        """Give QEMU's user access to *paths*. Raises VmUnavailableError if a parent denies it."""
         answer, _ = await self._ask("hello")
         user, group = int(answer[2]), Group(int(answer[3]), self._data.root)
         if user != os.geteuid():
@@ -172,14 +160,13 @@ class Launcher:
                 await trio.to_thread.run_sync(partial(group.admit, path, write=write))
 
     async def output(self, *argv: str, descriptors: tuple[int, ...] = ()) -> str:
-        """The output of a short program, run with QEMU's rights. It finds *descriptors* as 4, 5, …, and
-        is killed if the caller is cancelled.
+        """Run a short program with QEMU's privileges and return its output.
 
-        Raises VmUnavailableError: it cannot be run.
+        It gets *descriptors* as 4, 5, …, and is killed on cancellation. Raises VmUnavailableError.
         """
         said = memfd_create("output")
         try:
-            # The launcher forgets what is named so by itself.
+            # The launcher automatically forgets ids with this prefix.
             id = f"output-{uuid.uuid4()}"
             child = await self.start_with_output(
                 Launch(id, argv, "/", descriptors=descriptors), said
@@ -195,7 +182,7 @@ class Launcher:
             os.close(said)
 
     async def start_with_output(self, launch: Launch, log: int) -> Child:
-        """As :meth:`start`, with the descriptor *log* for its output, and admitting it nowhere."""
+        """Start a program with its output on descriptor *log*, without granting file access."""
         fields = [launch.id, f"directory={launch.directory}"]
         if launch.memory_bytes:
             fields.append(f"ram={launch.memory_bytes}")
@@ -215,7 +202,7 @@ class Launcher:
         return _children(answer)[0]
 
     async def children(self) -> list[Child]:
-        """Every process that it started and that was not forgotten, in the order of their starts."""
+        """Return the launcher's processes, including exited ones not yet forgotten, oldest first."""
         found: list[Child] = []
         last = "0"
         while True:
@@ -226,28 +213,23 @@ class Launcher:
             last = answer[-7]
 
     async def forget(self, id: str) -> None:
-        """Drop what is known of a process that ended.
-
-        Raises:
-          VmNotFoundError: there is none.
-          VmConflictError: it runs.
-        """
+        """Drop the record of an exited process. Raises VmNotFoundError, or VmConflictError if
+        alive."""
         await self._ask("forget", id)
 
     async def kill(self, id: str, number: int, process: Process | None = None) -> None:
-        """Send a signal to a process, which this node's user may not be allowed to. With *process* it also
-        reaches one that an earlier launcher started.
+        """Signal a process through the launcher. Raises VmNotFoundError if it is not running.
 
-        Raises VmNotFoundError: there is no such process, or it ended.
+        With *process*, this also reaches a process that an earlier launcher started.
         """
         known = () if process is None else (str(process.pid), str(process.started))
         await self._ask("kill", id, str(int(number)), *known)
 
     async def watch(self, ids: Sequence[str], deadline: float | None) -> set[str]:
-        """Have those processes stopped at *deadline*, in seconds of CLOCK_BOOTTIME, unless it is set anew by
-        then; one that was stopped so goes on. None: at no time.
+        """Arm the watchdog to freeze these processes at *deadline* (CLOCK_BOOTTIME seconds).
 
-        Returns those that it holds for: not one that ended, or was not started as ``bound``.
+        Renewing it resumes a frozen process; None disarms it. Returns the ids that it applies to,
+        which are running and were started as ``bound``.
         """
         found: set[str] = set()
         for first in range(0, len(ids), WATCHED_AT_ONCE):
@@ -257,15 +239,12 @@ class Launcher:
         return found
 
     async def memory(self, id: str) -> int:
-        """A descriptor of the guest's memory, which the caller closes.
-
-        Raises VmNotFoundError: there is no such process, or it ended.
-        """
+        """Return a descriptor for a VM's RAM, which the caller closes. Raises VmNotFoundError."""
         _, descriptors = await self._ask("memory", id)
         return descriptors[0]
 
     async def upgrade(self) -> None:
-        """Have it replace itself by the program it was started from, as that is now."""
+        """Make the launcher re-execute its binary, to pick up a new version."""
         await self._ask("upgrade")
 
     async def _ask(
@@ -274,9 +253,9 @@ class Launcher:
         packet = "\0".join((request, *fields)).encode("utf-8", "surrogateescape")
         if len(packet) > LONGEST_REQUEST:
             raise VmInvalidError(
-                f"cannot ask the launcher to {request}",
-                why=f"the request has {len(packet)} bytes, and {LONGEST_REQUEST} are the most",
-                remedy="shorten the kernel's arguments",
+                f"cannot send the {request} request to the VM launcher",
+                why=f"the request is {len(packet)} bytes; the limit is {LONGEST_REQUEST}",
+                remedy="shorten the kernel command line",
             )
         try:
             with trio.fail_after(DEADLINE):
@@ -285,17 +264,18 @@ class Launcher:
                         answer, received = await self._exchange(packet, descriptors)
                         break
                     except (FileNotFoundError, ConnectionRefusedError, ConnectionResetError) as exc:
-                        # Reset: it ended before it read the request, so nothing is done twice.
+                        # A reset means that the request was never read, so retrying is safe.
                         await self._revive(exc)
         except trio.TooSlowError:
             raise VmUnresponsiveError(
-                f"the launcher did not {request}", why=f"it said nothing for {DEADLINE:g} s"
+                f"the VM launcher did not respond to {request}",
+                why=f"timed out after {DEADLINE:g} s",
             ) from None
         except OSError as exc:
             raise VmUnavailableError(
-                "cannot reach the launcher of virtual machines",
+                "cannot reach the VM launcher",
                 why=f"{self.socket}: {exc.strerror or exc}",
-                remedy="let this node's user connect (the launcher's --allow)"
+                remedy="pass the node's user to the launcher's --allow"
                 if exc.errno in (errno.EACCES, errno.EPERM)
                 else "",
                 key="" if self._own else "vm.launcher",
@@ -315,14 +295,14 @@ class Launcher:
                 await connection.sendmsg([packet], rights if descriptors else [])
                 answer, control = await _receive(connection)
             except (BrokenPipeError, ConnectionResetError):
-                # Closed before the request was read. What it said before, as to a stranger, is
-                # still there.
+                # Closed before the request was read. An earlier response, such as a denial, is
+                # still queued.
                 read = False
                 answer, control = await _receive(connection)
         if not answer:
             if read:
-                raise BrokenPipeError(errno.EPIPE, "it ended while it was asked")
-            raise ConnectionResetError(errno.ECONNRESET, "it ended before it was asked")
+                raise BrokenPipeError(errno.EPIPE, "the launcher exited during the request")
+            raise ConnectionResetError(errno.ECONNRESET, "the launcher exited before the request")
         received = array.array("i")
         for _, _, data in control:
             received.frombytes(data)
@@ -333,8 +313,8 @@ class Launcher:
         if not self._own:
             if isinstance(cause, FileNotFoundError) and not self.socket.parent.is_dir():
                 raise VmUnavailableError(
-                    "the launcher of virtual machines does not run",
-                    why=f"there is no {self.socket}",
+                    "the VM launcher is not running",
+                    why=f"{self.socket} does not exist",
                     remedy=f"start it: systemctl enable --now {UNIT}",
                     key="vm.launcher",
                 )
@@ -352,13 +332,13 @@ class Launcher:
                 os.close(log)
 
     async def _run(self, *arguments: str, log: int | None = None) -> str:
-        """Run the launcher's program and return its output. It keeps *log* as its output when it stays."""
+        """Run the launcher binary and return its output. A detached launcher writes to *log*."""
         output: dict[str, Any] = {"capture_stdout": True} if log is None else {"stdout": log}
         try:
             done = await trio.run_process(
                 [str(PROGRAM), *arguments],
                 cwd=self.socket.parent,
-                # It may hold secrets, and would be the guests' too.
+                # The node's environment may hold secrets, and QEMU would inherit it.
                 env={"PATH": os.defpath},
                 **output,
                 capture_stderr=True,
@@ -366,22 +346,22 @@ class Launcher:
             )
         except OSError as exc:
             raise VmUnavailableError(
-                "cannot start the launcher of virtual machines",
+                "cannot start the VM launcher",
                 why=f"{exc.filename or PROGRAM}: {exc.strerror}",
-                remedy="install NovaCron again",
+                remedy="reinstall NovaCron",
             ) from exc
-        # 3: another one was faster.
+        # 3: another launcher started first.
         if done.returncode not in (0, 3):
             raise VmUnavailableError(
-                "cannot start the launcher of virtual machines",
+                "cannot start the VM launcher",
                 why=done.stderr.decode(errors="replace").strip()
-                or f"it ended with {done.returncode}",
+                or f"exit status {done.returncode}",
             )
         return (done.stdout or b"").decode()
 
 
 async def _receive(connection: trio.socket.SocketType) -> tuple[bytes, list[Any]]:
-    """An answer and what came with it; empty: none will come."""
+    """Receive a response and its ancillary data; empty at EOF."""
     answer, control, _, _ = await connection.recvmsg(
         LONGEST_ANSWER, socket.CMSG_SPACE(4), socket.MSG_CMSG_CLOEXEC
     )
@@ -396,12 +376,12 @@ def _children(fields: Sequence[str]) -> list[Child]:
 
 
 def _milliseconds(deadline: float | None) -> int:
-    """Rather early than late; 0: none."""
+    """Convert a deadline to milliseconds, rounding down; 0 means none."""
     return 0 if deadline is None else max(1, int(deadline * 1000))
 
 
 def _open_log(path: str) -> int:
-    """Runs in a worker thread."""
+    """Open a log for appending, rotating it first if it is too large. Blocks."""
     log = os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC, 0o600)
     if os.fstat(log).st_size <= LOG_BYTES:
         return log
@@ -421,7 +401,7 @@ def _refused(request: str, fields: Sequence[str], answer: Sequence[str]) -> NoRe
     kind, why = answer[1], answer[2]
     subject = f" {fields[0]}" if fields and request != "list" else ""
     raise ANSWERS.get(kind, VmUnavailableError)(
-        f"the launcher refused to {request}{subject}",
+        f"the VM launcher refused to {request}{subject}",
         why=why,
-        remedy="let this node's user ask (the launcher's --allow)" if kind == "denied" else "",
+        remedy="pass the node's user to the launcher's --allow" if kind == "denied" else "",
     )

@@ -1,5 +1,4 @@
-"""QEMU's versioned machine types: which one a new VM gets, and which one takes the place of a type that
-this QEMU lacks. Pure.
+"""Chooses QEMU machine types for new VMs, and substitutes for unsupported ones. Pure.
 
 The type fixes the layout of saved memory, so it may change only when a guest boots.
 """
@@ -18,7 +17,7 @@ BASELINE = f"pc-i440fx-{OLDEST[0]}.{OLDEST[1]}"
 
 
 def common_machine_type(qemu: Qemu, others: Iterable[Collection[str]]) -> str:
-    """The newest type of *qemu* that the *others* have too; its own newest if there is none."""
+    """Return the newest machine type that *qemu* and all *others* have, or else its newest."""
     common = set(qemu.machine_types).intersection(*others)
     if qemu.machine_type in common:
         return qemu.machine_type
@@ -26,8 +25,7 @@ def common_machine_type(qemu: Qemu, others: Iterable[Collection[str]]) -> str:
 
 
 def bootable_machine_type(qemu: Qemu, wanted: str) -> str:
-    """*wanted* if *qemu* has it, else the nearest one: the guest sees the least change, and nodes with
-    other versions of QEMU are the most likely to have it."""
+    """Return *wanted* if supported, else the nearest machine type: least change, most portable."""
     if wanted in qemu.machine_types:
         return wanted
     version = _version(wanted)
@@ -38,7 +36,7 @@ def bootable_machine_type(qemu: Qemu, wanted: str) -> str:
 
 
 def check_machine_type(qemu: Qemu, hardware: Hardware, what: str, remedy: str) -> None:
-    """Raises VmUnavailableError, saying *what* fails: *qemu* cannot load memory saved on *hardware*."""
+    """Raise VmUnavailableError (*what*) if *qemu* lacks the machine type of *hardware*."""
     if hardware.machine_type not in qemu.machine_types:
         raise VmUnavailableError(
             what,
@@ -49,6 +47,6 @@ def check_machine_type(qemu: Qemu, hardware: Hardware, what: str, remedy: str) -
 
 
 def _version(machine_type: str) -> tuple[int, ...]:
-    """Empty for the types of distributions, such as pc-i440fx-jammy."""
+    """Return a machine type's version; empty for distribution types like pc-i440fx-jammy."""
     found = re.fullmatch(r"pc-i440fx-(\d+)\.(\d+)", machine_type)
     return (int(found[1]), int(found[2])) if found else ()

@@ -1,7 +1,7 @@
 """Finds and observes the QEMU processes of this host; ``launcher`` starts them.
 
-A process is named by its pid and its start time together: pids are used again. No pid file is read
-or written, because one can lie.
+Pids are reused, so a process is identified by pid and start time. Pid files can be stale: none is
+used.
 """
 
 from __future__ import annotations
@@ -22,19 +22,16 @@ class Process(Record):
     """The UUID on its command line."""
     pid: int
     started: int
-    """Clock ticks after the boot."""
+    """Clock ticks since boot."""
 
 
 async def running() -> list[Process]:
-    """Every QEMU that runs with a UUID on its command line, whoever started it."""
+    """Return every running QEMU with a UUID on its command line, whoever started it."""
     return await trio.to_thread.run_sync(_running)
 
 
 def start_time(pid: int) -> int | None:
-    """When process *pid* was started, in clock ticks after the boot; None: it ended.
-
-    One that ended and was not yet waited for by its parent counts as ended.
-    """
+    """Return a process's start time in clock ticks since boot; None if exited or a zombie."""
     try:
         text = Path(f"/proc/{pid}/stat").read_bytes()
     except (FileNotFoundError, ProcessLookupError):
@@ -45,7 +42,7 @@ def start_time(pid: int) -> int | None:
 
 
 def is_visible(pid: int) -> bool:
-    """Whether /proc shows process *pid*: mounted with hidepid=, it hides those of other users."""
+    """Return whether /proc shows process *pid*; with hidepid= it hides other users' processes."""
     try:
         return start_time(pid) is not None
     except PermissionError:
@@ -53,7 +50,7 @@ def is_visible(pid: int) -> bool:
 
 
 def is_frozen(pid: int) -> bool:
-    """Whether a signal has stopped process *pid*, as the launcher's watchdog does."""
+    """Return whether a signal has stopped process *pid*, as the launcher's watchdog does."""
     try:
         text = Path(f"/proc/{pid}/stat").read_bytes()
     except (FileNotFoundError, ProcessLookupError):
@@ -62,19 +59,19 @@ def is_frozen(pid: int) -> bool:
 
 
 def is_running(pid: int, started: int) -> bool:
-    """Whether the process that had *pid* then is still there."""
+    """Return whether the process with this pid and start time is still running."""
     return start_time(pid) == started
 
 
 async def wait_ended(pid: int, started: int) -> None:
-    """Return when that process has ended, whoever its parent is."""
+    """Wait for a process to exit, even if it is not our child."""
     try:
         descriptor = pidfd_open(pid)
     except ProcessLookupError:
         await trio.lowlevel.checkpoint()
         return
     try:
-        # Asked after the descriptor is there: from now on the pid cannot mean another one.
+        # Checked after opening the pidfd, so that pid reuse cannot mislead.
         if is_running(pid, started):
             await trio.lowlevel.wait_readable(descriptor)
         else:
@@ -84,7 +81,7 @@ async def wait_ended(pid: int, started: int) -> None:
 
 
 def _running() -> list[Process]:
-    """Runs in a worker thread: a host may have thousands of processes."""
+    """Scan /proc for QEMU processes. Blocks: a host may have thousands of processes."""
     found = []
     for entry in os.listdir("/proc"):
         if not entry.isdecimal():

@@ -1,4 +1,4 @@
-"""QEMU's monitor protocol: commands and their replies, events in between, a deadline for each."""
+"""A client for QMP, QEMU's monitor protocol: commands with timeouts, and events."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ from novacron.vm.errors import VmError, VmUnresponsiveError
 from novacron.vm.qemu.activity import wait_while_active
 
 DEADLINE = 5.0
-"""Seconds for one command. A QEMU that is well answers in milliseconds, on a busy host in tenths."""
+"""Per command. A healthy QEMU responds in milliseconds, or tenths of a second on a busy host."""
 LONGEST_LINE = 16 * 1024 * 1024
 PIECE = 65536
 MAX_ERROR_CHARACTERS = 2000
 UNSOLICITED_PER_SECOND = 1000
-"""Messages that answer no command. A guest can cause events at will, as with a disk that fails."""
+"""Limits messages other than replies: a guest can cause events at will, as with a failing disk."""
 UNSOLICITED_BYTES_PER_SECOND = 1024 * 1024
 
 
@@ -38,7 +38,7 @@ class QmpError(VmError):
 
 
 class Monitor:
-    """A connection to one QEMU. :meth:`listen` runs in a task of its owner for as long as it lasts."""
+    """A QMP connection to one QEMU. Its owner must run :meth:`listen` in a task."""
 
     def __init__(
         self, stream: trio.SocketStream, on_event: Callable[[str, JsonObject], None]
@@ -54,12 +54,11 @@ class Monitor:
     async def open(
         cls, path: Path, on_event: Callable[[str, JsonObject], None], within: float = DEADLINE
     ) -> Monitor:
-        """Connect to the socket *path* and leave the negotiation behind.
+        """Connect to the QMP socket *path* and negotiate capabilities.
 
         Raises:
-          OSError: nobody listens there.
-          VmUnresponsiveError: QEMU takes the connection and says nothing, as a stopped process does, or
-            one whose monitor somebody else uses.
+          OSError: nothing is listening.
+          VmUnresponsiveError: no greeting, as when QEMU is frozen or has another client.
         """
         stream = await connect(path)
         monitor = cls(stream, on_event)
@@ -67,17 +66,17 @@ class Monitor:
             with trio.fail_after(within):
                 greeting, rest = await _first_line(stream)
                 if "QMP" not in _parse(greeting):
-                    raise ValueError("no greeting")
+                    raise ValueError("no QMP greeting")
                 await stream.send_all(b'{"execute":"qmp_capabilities"}\n')
                 _, rest = await _first_line(stream, rest)
         except trio.TooSlowError:
             monitor.close()
             raise VmUnresponsiveError(
-                "QEMU does not answer on its monitor", why=f"it said nothing for {within:g} s"
+                "QEMU's monitor is not responding", why=f"timed out after {within:g} s"
             ) from None
         except (trio.BrokenResourceError, ValueError) as exc:
             monitor.close()
-            raise VmUnresponsiveError("QEMU's monitor broke off", why=str(exc)) from exc
+            raise VmUnresponsiveError("the QMP handshake with QEMU failed", why=str(exc)) from exc
         except BaseException:
             monitor.close()
             raise
@@ -96,14 +95,14 @@ class Monitor:
         pid: int | None = None,
         followed_by: str = "",
     ) -> Any:
-        """Send *command* to QEMU and return its result. *descriptor* travels with it.
+        """Send a QMP command, passing *descriptor* with it, and return its result.
 
-        With QEMU's *pid*, the seconds of *within* count only while that process does nothing.
-        The command *followed_by* is sent in the same write, and its result is ignored.
+        With QEMU's *pid*, the timeout *within* runs only while that process makes no progress. The
+        command *followed_by* is sent in the same write, and its result is ignored.
 
         Raises:
-          QmpError: QEMU refused it.
-          VmUnresponsiveError: no answer in time, or the connection is gone. It may have been done.
+          QmpError: QEMU rejected the command.
+          VmUnresponsiveError: it timed out or the connection closed. The command may have run.
         """
         self._number += 1
         number = self._number
@@ -125,7 +124,7 @@ class Monitor:
         except trio.TooSlowError:
             waited_seconds = within if pid is None else round(trio.current_time() - began)
             raise VmUnresponsiveError(
-                f"QEMU does not answer {command}", why=f"it had {waited_seconds:g} s"
+                f"QEMU did not respond to {command}", why=f"timed out after {waited_seconds:g} s"
             ) from None
         except (trio.BrokenResourceError, trio.ClosedResourceError, OSError) as exc:
             raise _gone(command) from exc
@@ -141,7 +140,7 @@ class Monitor:
         return reply.message.get("return")
 
     async def listen(self) -> None:
-        """Take replies and events until QEMU closes the connection, or it is closed here."""
+        """Dispatch QMP replies and events until the connection closes."""
         rest = self._rest
         budget_spent_until = 0.0
         try:
@@ -183,7 +182,7 @@ class Monitor:
                 besides = []
         except BaseException:
             if sent:
-                # QEMU would take the next command for the rest of this one. It is connected to anew.
+                # QEMU would read the next command as the rest of this one, so reconnect.
                 self.close()
             raise
 
@@ -197,11 +196,9 @@ class _Reply:
 
 
 async def _first_line(stream: trio.SocketStream, rest: bytes = b"") -> tuple[bytes, bytes]:
-    """The next line, and what came after it.
+    """Return the next line and the data after it.
 
-    Raises:
-      trio.BrokenResourceError: the other end closed it.
-      ValueError: the line is too long.
+    Raises trio.BrokenResourceError at EOF, and ValueError if the line is too long.
     """
     pieces = [rest]
     length = len(rest)
@@ -212,21 +209,21 @@ async def _first_line(stream: trio.SocketStream, rest: bytes = b"") -> tuple[byt
         pieces.append(bytes(piece))
         length += len(piece)
         if length > LONGEST_LINE:
-            raise ValueError(f"a line of more than {LONGEST_LINE} bytes")
+            raise ValueError(f"a QMP message exceeds {LONGEST_LINE} bytes")
     line, _, rest = b"".join(pieces).partition(b"\n")
     return line, rest
 
 
 def _parse(line: bytes) -> JsonObject:
-    """Raises ValueError: the line is no JSON object."""
+    """Parse a QMP message. Raises ValueError unless it is a JSON object."""
     try:
         message = json.loads(line)
     except RecursionError:
-        raise ValueError("a message is nested too deeply") from None
+        raise ValueError("a QMP message is nested too deeply") from None
     if not isinstance(message, dict):
-        raise ValueError("a message is no JSON object")
+        raise ValueError("a QMP message is not a JSON object")
     return message
 
 
 def _gone(command: str) -> VmUnresponsiveError:
-    return VmUnresponsiveError(f"cannot ask QEMU to {command}", why="it closed its monitor")
+    return VmUnresponsiveError(f"cannot send {command} to QEMU", why="the QMP connection closed")

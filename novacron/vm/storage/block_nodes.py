@@ -1,8 +1,8 @@
 """The block nodes of a running QEMU.
 
-After each live snapshot QEMU names the new node by a ``json:`` text of the whole chain below it, cut off at
-4 KiB. ``query-block`` and ``query-named-block-nodes`` build these names anew for every node, which takes seconds
-at 200 snapshots. ``query-blockstats`` builds none, so it is asked wherever it is enough.
+After each live snapshot QEMU names the new node by a ``json:`` text of its whole backing chain,
+truncated at 4 KiB. ``query-block`` and ``query-named-block-nodes`` rebuild these names for every
+node, which takes seconds at 200 snapshots, so ``query-blockstats`` is used where it suffices.
 """
 
 from __future__ import annotations
@@ -13,9 +13,9 @@ from typing import Any, Protocol
 from weakref import WeakKeyDictionary
 
 DISK_TIMEOUT_SECONDS = 60.0
-"""How long QEMU may do nothing during a command that waits for a disk."""
+"""How long QEMU may make no progress during a command that waits for a disk."""
 LOCKED_FILE_PREFIX = "locked-"
-"""Begins the name of a file node that was added to give a running QEMU its image lock."""
+"""Of file nodes that were added to give a running QEMU its image lock."""
 
 
 class RunningVm(Protocol):
@@ -32,8 +32,7 @@ class RunningVm(Protocol):
 
 
 _files: WeakKeyDictionary[RunningVm, dict[str, str]] = WeakKeyDictionary()
-"""By QEMU, the file of each node that reads one; empty for other nodes. QEMU never reuses the names that it gives
-to file nodes."""
+"""Per QEMU, each file node's path; empty for other nodes. QEMU never reuses file node names."""
 _announced: WeakKeyDictionary[RunningVm, dict[str, str]] = WeakKeyDictionary()
 
 
@@ -42,17 +41,17 @@ async def node_names(guest: RunningVm) -> set[str]:
 
 
 def file_key(path: str | os.PathLike[str]) -> str:
-    """QEMU's path of a backing file leads through the directory of each overlay above it."""
+    """Normalise a path: QEMU's path to a backing file goes through each overlay's directory."""
     return os.path.normpath(path)
 
 
 def announce(guest: RunningVm, node: str, path: str) -> None:
-    """Spare :func:`open_files` the slow query for a *node* that QEMU is about to open. Its name is unique."""
+    """Record the path of a new, uniquely named *node*, to spare :func:`open_files` a slow query."""
     _announced.setdefault(guest, {})[node] = path
 
 
 async def open_files(guest: RunningVm) -> dict[str, str]:
-    """The format node of each open file, by its :func:`file_key`."""
+    """Return the format node of each file that QEMU has open, by :func:`file_key`."""
     below = await children(guest)
     leaves = {node: child for node, child in below.items() if child and not below.get(child)}
     files = _files.setdefault(guest, {})
@@ -66,7 +65,7 @@ async def open_files(guest: RunningVm) -> dict[str, str]:
 
 
 async def close_unused_files(guest: RunningVm) -> None:
-    """A file node that was added by name outlives its format node, and would keep a deleted file's space."""
+    """Delete orphaned named file nodes, which would pin a deleted file's space."""
     below = await children(guest)
     for node in below.keys() - below.values():
         if node.startswith(LOCKED_FILE_PREFIX):
@@ -74,7 +73,7 @@ async def close_unused_files(guest: RunningVm) -> None:
 
 
 async def children(guest: RunningVm) -> dict[str, str]:
-    """Each node with the one that stores its data, or an empty name."""
+    """Map each block node to the node that stores its data, or to an empty name."""
     return {
         one["node-name"]: one.get("parent", {}).get("node-name", "")
         for one in await guest.execute("query-blockstats", {"query-nodes": True})
