@@ -1,4 +1,4 @@
-"""The operator's command. Parses, calls, prints; no logic.
+"""The ``novacron`` command line: parses arguments, calls the API and prints the response.
 
 To add a command, name its module in :data:`COMMANDS`; ``storage/pool.py`` is a short example.
 ``actions`` builds its parser, ``client`` calls an operation of :mod:`novacron.api.operations`,
