@@ -148,7 +148,7 @@ _COLUMNS = (
     "done",
     "size",
     "rate",
-    "left",
+    "eta",
     "files",
     "time",
     "path",
