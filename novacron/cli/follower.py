@@ -1,4 +1,4 @@
-"""Reading from a node across its restart or a gateway's outage, and following transfers that way."""
+"""Retries reads across a node restart or gateway outage, and follows transfers."""
 
 from __future__ import annotations
 
@@ -23,20 +23,19 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 POLL = 0.25
-"""Seconds between two looks: a bar moves smoothly, and it is a tenth of what api.rate_limit allows."""
+"""Smooth enough for a progress bar, and a tenth of what api.rate_limit allows."""
 
 PATIENCE = 120.0
-"""Seconds to wait for a node that went away. A boot takes at most ``boot.deadlines.total``, 30 s,
-and a service manager pauses before it tries again."""
+"""A boot takes at most ``boot.deadlines.total`` (30 s), and systemd waits before a restart."""
 
 RETRY = 0.5
 
 
 class Follower:
-    """Asks the node, and asks again when it was away. For reads only: a change is never sent twice.
+    """A node client that retries while the node is unreachable. For reads only.
 
     Args:
-      say: Gets a sentence when the node goes away and when it is back.
+      notify: Called with a message when the node becomes unreachable and when it returns.
     """
 
     def __init__(self, args: argparse.Namespace, say: Callable[[str], None]) -> None:
@@ -45,33 +44,32 @@ class Follower:
         self.client: NodeClient = client_for(args)
 
     def get(self, path: str, doing: str | None = None) -> Any:
-        """The answer to ``GET``, from this run of the node or the next.
+        """Send ``GET`` and return the response, waiting for the node if it is restarting.
 
         Raises:
-          ApiError: it refused, or was away for longer than :data:`PATIENCE` seconds.
+          ApiError: The node rejected the request, or :data:`RECONNECT_TIMEOUT_SECONDS` passed.
         """
         return self.patiently(lambda: self.client.get(path, doing))
 
     def first(self, ask: Callable[[], T]) -> T:
-        """A command's first call. A wrong address is an error at once, but a gateway that answers for
-        its node is waited for. Raises as :meth:`get`."""
+        """Make a command's first call: wait out a gateway error, but fail fast on a bad address."""
         try:
             return ask()
         except GatewayError as error:
             return self._wait(ask, error)
 
     def patiently(self, ask: Callable[[], T]) -> T:
-        """Call *ask* until the node answers. Raises as :meth:`get`."""
+        """Repeat *call* until the node responds. Raises as :meth:`get` does."""
         try:
             return ask()
         except (NodeUnreachableError, NodeNotRunningError) as error:
             return self._wait(ask, error)
 
     def reopening(self, session: Callable[[], T], most_cuts: float) -> T:
-        """Run *session*, which opens a stream, anew after each of up to *most_cuts* cuts.
+        """Run the streaming *session*, restarting it after up to *max_reconnects* disconnects.
 
         Raises:
-          ApiError: as :meth:`get`, or the stream broke for another reason.
+          ApiError: As for :meth:`get`, or the stream failed for another reason.
         """
         from novacron.cli.streams import StreamCutError
 
@@ -94,8 +92,8 @@ class Follower:
                 self.client = client_for(self._args)
 
     def _announce(self, error: ApiError) -> float:
-        """Say that the node is waited for; returns until when."""
-        self.say(f"{error.what}: {error.why}; waiting up to {PATIENCE:g} s for it")
+        """Tell the user that the node is being waited for, and return the deadline."""
+        self.say(f"{error.what}: {error.why}; waiting up to {PATIENCE:g} s for the node")
         return time.monotonic() + PATIENCE
 
     def _wait(self, ask: Callable[[], T], error: ApiError) -> T:
@@ -103,18 +101,18 @@ class Follower:
         while True:
             time.sleep(RETRY)
             try:
-                # Anew each time: a node that takes a free port is elsewhere after a restart.
+                # A node that picks a free port has a new address after a restart.
                 self.client = client_for(self._args)
                 answer = ask()
             except (NodeUnreachableError, NodeNotRunningError):
                 if time.monotonic() > deadline:
                     raise
             else:
-                self.say("the node is back")
+                self.say("reconnected to the node")
                 return answer
 
     def views(self, ids: Sequence[str]) -> list[View]:
-        """The transfers *ids*; all under way when there are none."""
+        """Fetch the transfers *ids*, or all active transfers if *ids* is empty."""
         if not ids:
             return list(self.get("transfers?state=active")["transfers"])
         return [self.get(f"transfers/{id}") for id in ids]
@@ -126,18 +124,18 @@ def follow(
     screen: Screen,
     each: Callable[[View], None] = lambda view: None,
 ) -> list[View]:
-    """Show the transfers *ids* until all have ended; returns how they ended.
+    """Show the progress of the transfers *ids* until all end; return their final states.
 
-    Without *ids* it is all that are under way now or start before these have ended.
+    Without *ids*, follow all active transfers, including those that start meanwhile.
 
     Args:
-      each: Called with every view that differs from the one before.
+      on_change: Called with a transfer's state whenever it changes.
     """
     last: dict[str, View] = {}
     while True:
         views = follower.views(ids)
         if not ids:
-            # Those that left the list of active ones have ended: look at each a last time.
+            # Transfers that left the active list have ended: fetch their final state.
             here = {view["id"] for view in views}
             gone = [id for id, view in last.items() if id not in here and not _ended(view)]
             views += follower.views(gone) if gone else []

@@ -1,4 +1,4 @@
-"""``novacron help`` and ``novacron proto``: the descriptions of the command line and of gRPC."""
+"""``novacron help`` and ``novacron proto``: print command help and the gRPC definition."""
 
 from __future__ import annotations
 
@@ -10,25 +10,25 @@ from novacron.cli.stored import Subparsers
 
 
 def register(subparsers: Subparsers) -> None:
-    """Add both. :func:`novacron.cli.main` turns ``help`` into ``--help`` before anything is parsed."""
+    """Add ``help`` and ``proto``. :func:`novacron.cli.main` rewrites ``help`` to ``--help``."""
     parser = add_node_action(
         subparsers,
         "help",
         None,
-        "the manual of a command",
-        "Show the manual of a command: the same as its --help.",
+        "Show help for a command",
+        "Show help for a command, the same as its --help.",
         [
-            ("novacron help", "what commands there are"),
-            ("novacron help vm create", "how one of them is used"),
+            ("novacron help", "list all commands"),
+            ("novacron help vm create", "show help for one command"),
         ],
     )
-    parser.add_argument("words", nargs="*", metavar="COMMAND", help="the command, and its action")
+    parser.add_argument("words", nargs="*", metavar="COMMAND", help="command and action")
     add_node_action(
         subparsers,
         "proto",
         print_file,
-        "print the .proto file that clients of gRPC are made from",
-        "Print the .proto file of this release's gRPC interface. No node need run.",
+        "Print the gRPC .proto file",
+        "Print the .proto file of this release's gRPC API. No running node is needed.",
         [("novacron proto > novacron.proto", "for protoc")],
     )
 

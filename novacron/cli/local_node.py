@@ -1,4 +1,4 @@
-"""The address, token and CA of this host's node, read with the rights of the node's user."""
+"""Reads the local node's address, token and CA, with the privileges of the node's user."""
 
 from __future__ import annotations
 
@@ -23,10 +23,10 @@ _CERTIFICATE = re.compile(
 
 
 class Access(Record):
-    """How to call the node."""
+    """The address and credentials for calling the local node."""
 
     address: str
-    """Empty if the command names an address."""
+    """Empty if the command gives its own address."""
     tls: str
     """``api.tls``."""
     token: str | None
@@ -36,18 +36,21 @@ class Access(Record):
 
 
 def local_access(args: argparse.Namespace) -> Access:
-    """Raises NodeNotRunningError unless *args* name an address, and NotAdministratorError."""
+    """Return the local node's address and credentials, through the admin service if needed.
+
+    Raises NotAdministratorError, and NodeNotRunningError unless *args* give an address.
+    """
     if installation.is_installed() and needs_service(find_data_directory(args, os.environ)):
         from novacron.cli.admin import channel
 
-        # With an address and a token of their own, anybody may ask.
+        # A caller with their own address and token needs no admin service.
         if channel.is_administrator() or not (args.address and args.token_file):
             return _from_service(args)
     return _read(args)
 
 
 def describe_access(args: argparse.Namespace) -> dict[str, Any]:
-    """The admin service's response to a request for access."""
+    """Return the admin service's response to a request for the node's credentials."""
     try:
         return {"access": _read(args)._asdict()}
     except NovaCronError as error:
@@ -80,6 +83,6 @@ def _read(args: argparse.Namespace) -> Access:
         ca_file = Path(settings.security.ca_certificate or data.pki / "ca.pem")
         ca_pem = ""
         with suppress(OSError):
-            # The file also lists the cluster's former CAs, in a block that is no certificate.
+            # The file also lists the cluster's former CAs, in a block that is not a certificate.
             ca_pem = "\n".join(_CERTIFICATE.findall(ca_file.read_text("ascii", "replace")))
     return Access(address, settings.api.tls, token, str(ca_file), ca_pem)

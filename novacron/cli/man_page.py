@@ -1,6 +1,6 @@
-"""``docs/reference/novacron.1``, the page that ``man novacron`` shows, generated from the parsers.
+"""Generates the man page ``docs/reference/novacron.1`` from the argument parsers.
 
-``python -m novacron.cli.man_page`` writes it anew. Packages install it under ``share/man/man1``.
+Run ``python -m novacron.cli.man_page`` to rewrite it. Packages install it in ``share/man/man1``.
 """
 
 from __future__ import annotations
@@ -13,22 +13,21 @@ from novacron.cli.parser import build_parser
 from novacron.cli.reference import pages, shown_actions, synopsis, words
 
 _SHARED = ("configuration", "node")
-"""Groups of options that most commands have, told once."""
+"""Option groups that most commands have; they are documented once."""
 
 _NODE = "novacron boot"
 
 
 def _text(text: str) -> str:
-    """*text* as troff takes it for what it is."""
     escaped = " ".join(text.split()).replace("\\", r"\e").replace("-", r"\-").replace("`", r"\(ga")
-    # A line that begins so would be a request.
+    # troff treats a line that starts with . or ' as a request.
     return rf"\&{escaped}" if escaped[:1] in (".", "'") else escaped
 
 
 def _entries(rows: Iterable[tuple[str, str]], indent: int | None = None) -> Iterator[str]:
     for name, meaning in rows:
         yield ".TP" if indent is None else f".TP {indent}"
-        # A long list of choices may be broken behind each.
+        # Allow line breaks after each comma in a long list of choices.
         yield rf"\fB{_text(name)}\fR".replace(",", r",\:")
         yield _text(meaning) or r"\&"
 
@@ -52,7 +51,7 @@ def _shared(parser: argparse.ArgumentParser) -> dict[str, list[argparse.Action]]
 
 
 def _blocks(epilog: str) -> Iterator[tuple[str, list[tuple[str, str]]]]:
-    """Title and entries of what :func:`novacron.cli.manual.manual` wrote."""
+    """Split the output of :func:`novacron.cli.manual.manual` into titles and entries."""
     for block in epilog.split("\n\n"):
         title, *rows = block.splitlines() or [""]
         if title == "examples:":
@@ -86,7 +85,7 @@ def _command(parser: argparse.ArgumentParser, shared: Iterable[str]) -> Iterator
 
 
 def _node() -> argparse.ArgumentParser:
-    """The parser of the node, whose options the command only passes on."""
+    """Return the node's own parser, to which ``novacron boot`` passes its options."""
     from novacron.node.arguments import parser
 
     found = parser()
@@ -95,23 +94,22 @@ def _node() -> argparse.ArgumentParser:
 
 
 def man_page() -> str:
-    """Every command: synopsis, what it does, arguments, examples."""
+    """Render the man page: each command's synopsis, description, arguments and examples."""
     root = build_parser()
     commands = [_node() if page.prog == _NODE else page for page in pages(root) if page is not root]
     blocks = dict(_blocks(root.epilog or ""))
     lines = [
         r".\" Generated from the parsers by `python -m novacron.cli.man_page`; do not edit.",
         '.TH NOVACRON 1 "" "NovaCron" "NovaCron manual"',
-        # Neither hyphens nor wide gaps: what stands there is to be typed.
+        # No hyphenation or justification: readers copy commands from the page.
         ".nh",
         ".ad l",
         ".SH NAME",
-        r"novacron \- run, ask and look after a NovaCron node",
+        r"novacron \- run and manage NovaCron nodes and VMs",
         ".SH SYNOPSIS",
         r"\fBnovacron\fR [\fIOPTION\fR ...] \fICOMMAND\fR ...",
         ".SH DESCRIPTION",
-        "NovaCron manages virtual machines across bare\\-metal hosts. This command starts a node, asks the "
-        "running one, and works on what a node keeps.",
+        "NovaCron manages virtual machines across bare\\-metal hosts. This command starts a node, calls a running node's API, and maintains a node's stored data.",
         ".SH COMMANDS",
     ]
     for action in shown_actions(root):
@@ -119,14 +117,14 @@ def man_page() -> str:
             rows = [(each.dest, each.help or "") for each in action._choices_actions]
             # Close together, and the names in a column wide enough for all.
             lines += [".PD 0", *_entries(rows, 14), ".PD"]
-    lines += [".SH COMMON OPTIONS", "Most commands take these."]
+    lines += [".SH COMMON OPTIONS", "Most commands accept these options."]
     groups: dict[str, tuple[argparse.ArgumentParser, list[argparse.Action]]] = {}
     for page in commands:
         for title, actions in _shared(page).items():
             groups.setdefault(title, (page, actions))
     for title in _SHARED:
         page, actions = groups[title]
-        lines += [f".SS Which {title}", *_entries(_options(page, actions))]
+        lines += [f".SS {title.capitalize()} options", *_entries(_options(page, actions))]
     lines.append(".SH COMMANDS IN DETAIL")
     told = ["  ".join(row) for title in ("environment", "exit codes") for row in blocks[title]]
     for page in commands:
@@ -142,7 +140,7 @@ def man_page() -> str:
 
 
 def path(root: Path) -> Path:
-    """Where it lies in the repository at *root*."""
+    """Return the man page's path in the repository at *root*."""
     return root / "docs" / "reference" / "novacron.1"
 
 

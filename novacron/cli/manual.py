@@ -1,4 +1,4 @@
-"""The parts of a manual page that argparse has no place for."""
+"""Help formatting, usage errors, and the help sections that argparse lacks."""
 
 from __future__ import annotations
 
@@ -12,27 +12,26 @@ from novacron import locales
 from novacron.config.errors import nearest
 
 EXIT_CODES = {
-    "0": "done",
-    "1": "failed; standard error says what, why and what to do",
-    "2": "the command line was wrong",
-    "78": "the configuration is invalid",
+    "0": "success",
+    "1": "failure; see standard error",
+    "2": "invalid command line",
+    "78": "invalid configuration",
 }
 
 ENVIRONMENT = {
     "NOVACRON_<SECTION>__<KEY>": "sets a configuration key, e.g. NOVACRON_API__PORT",
-    "NOVACRON_CONFIG": "the configuration file, where --config names none",
+    "NOVACRON_CONFIG": "the configuration file, unless --config is given",
     "NOVACRON_DATA_DIR": "the node's data directory (system.data_dir)",
 }
 
 _NAMES_FILES = ("FILE", "PATH", "DIR", "BACKUP", "REFERENCE", "OPTION", "KEY=VALUE")
-"""In the metavar of each argument that may be a file name, and so is bytes rather than text."""
+"""Metavar parts of arguments that may be file names, which are bytes rather than text."""
 
 _WIDEST = 96
-"""Columns that a help text takes at most."""
 
 
 class Formatter(argparse.HelpFormatter):
-    """As wide as the terminal, up to a width that is good to read. Keeps the blocks of :func:`manual`."""
+    """A help formatter that fits the terminal and preserves the blocks of :func:`manual`."""
 
     def __init__(self, prog: str) -> None:
         width = min(shutil.get_terminal_size().columns, _WIDEST + 2) - 2
@@ -47,10 +46,10 @@ class Formatter(argparse.HelpFormatter):
         )
 
     def _row(self, row: str, width: int) -> str:
-        """A row of a block, continued below its text."""
+        """Wrap a row of a help block, aligning continuation lines with its description."""
         if len(row) <= width:
             return row
-        text = row.rfind("  ") + 2  # Behind the name, where there is one.
+        text = row.rfind("  ") + 2  # Where the description starts, if the row has a name.
         if text > width // 2 or not row.startswith(" "):
             return row
         wrapped = textwrap.wrap(
@@ -60,8 +59,7 @@ class Formatter(argparse.HelpFormatter):
 
 
 class Parser(argparse.ArgumentParser):
-    """Says what is wrong with a command line as any other error is said, without a page of usage, and
-    names what was probably meant."""
+    """An argument parser that reports errors briefly, without usage, and suggests corrections."""
 
     def error(self, message: str) -> NoReturn:
         self._refuse(message, f"see `{self.prog} --help`")
@@ -74,7 +72,7 @@ class Parser(argparse.ArgumentParser):
     ) -> tuple[argparse.Namespace, list[str]]:
         found, unknown = super().parse_known_args(args, namespace)
         if unknown:
-            # Here and not in parse_args(), where the command that was meant is not known any more.
+            # Not in parse_args(), which no longer knows the subcommand.
             self._refuse_unknown(unknown)
         return found, unknown
 
@@ -84,17 +82,18 @@ class Parser(argparse.ArgumentParser):
         if options:
             near = nearest(options[0].lower(), known)
             self._refuse(
-                f"`{self.prog}` has no option {', '.join(options)}",
+                f"unknown option for `{self.prog}`: {', '.join(options)}",
                 f"did you mean {near}? See `{self.prog} --help`"
                 if near
                 else f"see `{self.prog} --help`",
             )
         self._refuse(
-            f"`{self.prog}` does not take {' '.join(unknown)}", f"see `{self.prog} --help`"
+            f"unexpected argument for `{self.prog}`: {' '.join(unknown)}",
+            f"see `{self.prog} --help`",
         )
 
     def _get_value(self, action: argparse.Action, arg_string: str) -> Any:
-        # What is passed on to another parser or program stays bytes too.
+        # Arguments for another parser or program are not decoded either.
         is_passed_on = action.nargs in (argparse.PARSER, argparse.REMAINDER)
         if not (is_passed_on or any(word in str(action.metavar) for word in _NAMES_FILES)):
             try:
@@ -109,18 +108,18 @@ class Parser(argparse.ArgumentParser):
         names = [str(choice) for choice in action.choices]
         near = nearest(str(value).lower(), names)
         if isinstance(action, argparse._SubParsersAction):
-            text = f"there is no command `{self.prog} {value}`"
+            text = f"unknown command `{self.prog} {value}`"
             if near:
                 self._refuse(text, f"did you mean `{self.prog} {near}`?")
-            # Most likely the value of an option that the command knows behind its action alone.
-            order = f"; options stand behind the {action.metavar}" if " " in self.prog else ""
-            self._refuse(text, f"`{self.prog} --help` lists what there is{order}")
+            # Most likely the value of an option that was given before the action.
+            order = f"; options go after the {action.metavar}" if " " in self.prog else ""
+            self._refuse(text, f"see `{self.prog} --help` for the commands{order}")
         text = f"invalid choice: {value!r} (choose from {', '.join(names)})"
         raise argparse.ArgumentError(action, f"{text}; did you mean {near}?" if near else text)
 
 
 def printable(text: str) -> str:
-    """*text* without characters that would steer the terminal: another machine may have sent it."""
+    """Replace terminal control characters in *text*, which may come from another host."""
     return "".join(one if locales.is_printable(one) or one == "\n" else "\ufffd" for one in text)
 
 
@@ -131,9 +130,9 @@ def manual(
     environment: Mapping[str, str] | None = None,
     exit_codes: Mapping[str, str] | None = None,
 ) -> str:
-    """The text below the options: examples, files, environment, exit codes.
+    """Build the help epilog: examples, files, environment and exit codes.
 
-    The last two start from what all commands share; a value of ``""`` leaves an entry out.
+    The last two extend the common defaults; a value of ``""`` removes an entry.
     """
     parts = []
     if examples:

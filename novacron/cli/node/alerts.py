@@ -1,4 +1,4 @@
-"""``novacron alerts``: what a node finds wrong with itself, and whom it tells."""
+"""``novacron alerts``: list a node's alerts and rules, and test its receivers."""
 
 from __future__ import annotations
 
@@ -13,44 +13,42 @@ from novacron.cli.times import ago
 
 
 def register(subparsers: Subparsers) -> None:
-    """Add ``alerts`` and its actions."""
     actions = add_group(
         subparsers,
         "alerts",
-        "what needs an operator's attention",
-        "The alerts of a node, which evaluates the same rules as Prometheus would.",
-        [("novacron alerts", "what fires now")],
+        "List alerts and test alert receivers",
+        "Show the alerts of a node, which evaluates the same rules as Prometheus would.",
+        [("novacron alerts", "list current alerts")],
     )
     listing = add_node_action(
         actions,
         "list",
         list_alerts,
-        "list the alerts that fire or are pending",
-        "List the alerts of a node with what to do, and the rules and receivers that do not work.",
+        "List firing and pending alerts",
+        "List a node's alerts with their remedies, and any rules or receivers that are failing.",
         [
-            ("novacron alerts list --cluster", "of all nodes"),
+            ("novacron alerts list --cluster", "on all nodes"),
             ("novacron alerts list --json", "for scripts"),
         ],
     )
     add_cluster_option(listing, "alerts")
     listing.add_argument(
-        "--node", dest="at_node", metavar="NODE", help="the alerts of this node, by name or id"
+        "--node", dest="at_node", metavar="NODE", help="list the alerts of this node (name or id)"
     )
     add_node_action(
         actions,
         "rules",
         list_rules,
-        "list the rules in force",
-        "List the shipped rules and those of monitoring.alerts.rule_files.",
+        "List the active alert rules",
+        "List the built-in rules and those from monitoring.alerts.rule_files.",
         [("novacron alerts rules", "with their conditions")],
     )
     add_node_action(
         actions,
         "test",
         send_test,
-        "send a test alert to each receiver",
-        "Send the alert NovaCronTest to the webhook, by mail and to the Alertmanagers, as far as\n"
-        "they are configured. Fails unless all take it.",
+        "Send a test alert to each receiver",
+        "Send the alert NovaCronTest to each configured webhook, mail recipient and Alertmanager.\nFails unless all of them accept it.",
         [("novacron alerts test", "after setting monitoring.alerts.webhook")],
     )
     add_shared_options(actions, passed_on=False)
@@ -65,7 +63,7 @@ def list_alerts(args: argparse.Namespace) -> int:
     columns = ("alert", *(["node"] if merged else []), "state", "severity", "since", "summary")
     shown = [one | {"alert": one["name"], "since": ago(one["since"])} for one in answer["alerts"]]
     rows = [[one[column] for column in columns] for one in shown]
-    none = "no alerts on the nodes that answered" if answer.get("missing_nodes") else "no alerts"
+    none = "no alerts on the nodes that responded" if answer.get("missing_nodes") else "no alerts"
     print(table(columns, rows) if rows else none)
     advice = [
         f"{one['name']}: {one['description']}" + (one["runbook"] and f" See {one['runbook']}")
@@ -96,5 +94,5 @@ def list_rules(args: argparse.Namespace) -> int:
 def send_test(args: argparse.Namespace) -> int:
     answer = client_for(args).post("alerts/test", {})
     rows = [[one["kind"], one["target"], one["error"] or "sent"] for one in answer["receivers"]]
-    print(as_json(answer) if args.json else table(("receiver", "to", "result"), rows))
+    print(as_json(answer) if args.json else table(("receiver", "target", "result"), rows))
     return int(any(one["error"] for one in answer["receivers"]))

@@ -1,4 +1,4 @@
-"""``novacron config``: what the configuration is, where from, and whether it is right."""
+"""``novacron config``: explain, show and validate the configuration."""
 
 from __future__ import annotations
 
@@ -14,22 +14,20 @@ from novacron.config.options import add_configuration_options, load_from, runnin
 
 _FILES = {
     "configs/default.yaml": "every key at its default, commented",
-    "configs/datacenter.yaml, internet.yaml, hybrid.yaml": "a start for each network mode",
+    "configs/datacenter.yaml, internet.yaml, hybrid.yaml": "a template for each network mode",
 }
 
 
 def register(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    """Add ``config`` and its commands."""
     actions = add_group(
         subparsers,
         "config",
-        "explain, check and print configurations",
-        "Explain, check and print configurations. None of these starts or asks a node; where one runs "
-        "on this host with other values, explain and show name those too.",
+        "Explain, check and print the configuration",
+        "Explain, check and print the configuration. These commands do not start or contact a node. If the local node is running with different values, explain and show report those too.",
         [
-            ("novacron config check -c node.yaml", "is this file right? All mistakes at once"),
-            ("novacron config explain network.seeds", "value, source, meaning, variable"),
-            ("novacron config show --changed -c node.yaml", "what differs from the defaults"),
+            ("novacron config check -c node.yaml", "report all errors in a file"),
+            ("novacron config explain network.seeds", "show a key's value, source and meaning"),
+            ("novacron config show --changed -c node.yaml", "show only non-default values"),
         ],
         files=_FILES,
     )
@@ -41,32 +39,31 @@ def register(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) ->
 
     explained = action(
         "explain",
-        "what a key is, what it is set to and who set it",
+        "Explain a configuration key",
         "Show a key's value, its source (file and line, variable, flag, profile), default, meaning, "
         "what it accepts, and whether SIGHUP applies it.",
         "novacron config explain api.port",
     )
-    explained.add_argument("key", metavar="KEY", help="dotted, e.g. boot.criticality.cache")
+    explained.add_argument("key", metavar="KEY", help="dotted key, e.g. boot.criticality.cache")
     explained.add_argument("--json", action="store_true", help="print one JSON object")
     add_configuration_options(explained)
     explained.set_defaults(run=explain)
 
     shown = action(
         "show",
-        "every key, its value and its source",
-        "Show the configuration that would run: every key, its value, and where it came from. "
-        "References to secrets are shown, secrets never.",
+        "Show all keys with their values and sources",
+        "Show the effective configuration: every key with its value and source. References to secrets are shown, but never the secrets themselves.",
         "novacron config show",
     )
-    shown.add_argument("--changed", action="store_true", help="only what is not at its default")
+    shown.add_argument("--changed", action="store_true", help="only non-default values")
     shown.add_argument("--json", action="store_true", help="print the values as one JSON object")
     add_configuration_options(shown)
     shown.set_defaults(run=show)
 
     checked = action(
         "check",
-        "validate without touching anything",
-        "Read files, variables and options, and say everything that is wrong with them.",
+        "Validate the configuration",
+        "Validate the configuration files, variables and options, and report all errors.",
         "novacron config check --config node.yaml",
     )
     checked.add_argument("files", nargs="*", metavar="FILE", help="the same as --config FILE")
@@ -75,13 +72,13 @@ def register(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) ->
 
     action(
         "schema",
-        "JSON Schema of the configuration file",
+        "Print the JSON Schema of the configuration file",
         "Print the JSON Schema (draft 2020-12) of a configuration file, for an editor.",
         "novacron config schema > novacron.schema.json",
     ).set_defaults(run=schema)
     action(
         "default",
-        "a file with every key at its default",
+        "Print the default configuration",
         "Print a YAML file with every key at its default, commented.",
         "novacron config default > node.yaml",
     ).set_defaults(run=default)
@@ -96,7 +93,7 @@ def _load(args: argparse.Namespace) -> LoadedConfiguration:
 
 
 def _in_force(loaded: LoadedConfiguration) -> dict[str, Any]:
-    """The values that the running node has instead of those of *loaded*, by key."""
+    """Return, by key, the running node's values that differ from those in *loaded*."""
     from novacron.config.explain import differing_values
 
     running = running_configuration(data_directory_for(loaded.settings))
@@ -122,7 +119,7 @@ def explain(args: argparse.Namespace) -> int:
         "meaning": found.meaning,
         "value": _json(found.value),
         "source": found.source,
-        "in force": f"{_json(other['in_force'])}, in the running node" if other else "",
+        "running": f"{_json(other['in_force'])}, in the running node" if other else "",
         "default": _json(found.default),
         "accepts": found.accepted,
         "reload": "SIGHUP applies a change" if found.reloadable else "a change needs a restart",

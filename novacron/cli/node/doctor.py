@@ -1,4 +1,4 @@
-"""``novacron doctor``: has the node check its host, and prints what to do about each finding."""
+"""``novacron doctor``: run the node's host checks and print the findings with remedies."""
 
 from __future__ import annotations
 
@@ -24,23 +24,20 @@ _INDENT = " " * 6
 
 
 def register(subparsers: Subparsers) -> None:
-    """Add ``doctor``."""
     parser = add_node_action(
         subparsers,
         "doctor",
         doctor,
-        "check this host, and say how to fix it",
-        "Have the node check its host from inside the running services: KVM, a throw-away VM,\n"
-        "etcd and the quorum, pools, bridges, huge pages, clock, versions, limits, shutdown.\n"
-        "Each finding comes with a remedy. If the node does not answer, show why.",
+        "Check the host and suggest fixes",
+        "Check the host from inside the running services: KVM, a throw-away VM, etcd and the quorum,\npools, bridges, huge pages, clock, versions, limits and shutdown. Each finding has a remedy.\nIf the node does not respond, diagnose why.",
         [
             ("sudo novacron doctor", "after an installation or upgrade, or when VMs do not start"),
-            ("novacron doctor --node two", "another host of the cluster"),
+            ("novacron doctor --node two", "check another node's host"),
             ("novacron doctor --json --strict", "for scripts; warnings count too"),
         ],
         {
             "0": "no check failed; there may be warnings",
-            "1": "a check failed, or the node does not answer",
+            "1": "a check failed, or the node is not responding",
             "3": "with --strict: warnings, but no failure",
         },
     )
@@ -50,7 +47,7 @@ def register(subparsers: Subparsers) -> None:
         type=_timeout,
         default=DEFAULT_TIMEOUT_SECONDS,
         metavar="DURATION",
-        help="how long the checks may take, such as 90 or 2m (default: 30s)",
+        help="timeout for the checks, such as 90 or 2m (default: 30s)",
     )
     add_asking_options(parser)
 
@@ -58,16 +55,16 @@ def register(subparsers: Subparsers) -> None:
 def _timeout(given: str) -> float:
     seconds = duration(given)
     if seconds > MAX_TIMEOUT_SECONDS:
-        raise argparse.ArgumentTypeError("the checks may take at most 10m")
+        raise argparse.ArgumentTypeError("the maximum timeout is 10m")
     return seconds
 
 
 def doctor(args: argparse.Namespace) -> int:
     try:
         client = client_for(args)
-        # A frozen node accepts connections; this finds that out sooner than the long call would.
+        # A frozen node still accepts connections; a short call detects that sooner.
         forward_to, client.node = client.node, ""
-        client.get("version", "answer")
+        client.get("version", "respond")
         client.node = forward_to
         request = {"timeout_seconds": args.timeout}
         deadline = args.timeout + CHANGE_DEADLINE
@@ -84,7 +81,7 @@ def doctor(args: argparse.Namespace) -> int:
 
 
 def render(answer: Mapping[str, Any], width: int | None) -> str:
-    """The worst findings last, next to the prompt. Commands stay whole, to be pasted."""
+    """Format doctor's findings, worst last. Commands are not wrapped, so they can be pasted."""
     findings = sorted(answer["findings"], key=lambda one: BY_SEVERITY.index(one["status"]))
     name_width = max(len(one["check"]) for one in findings)
     lines = []

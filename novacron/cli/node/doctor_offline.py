@@ -1,4 +1,4 @@
-"""What ``novacron doctor`` can find out about this host when its node does not answer."""
+"""Host checks that ``novacron doctor`` runs when the node does not respond."""
 
 from __future__ import annotations
 
@@ -38,22 +38,22 @@ SERVICE_DATA = Path("/var/lib/novacron")
 COMMAND_SECONDS = 5.0
 LEAST_FREE_BYTES = 16 * MIB
 _NOT_THE_NODES = ("vm", "lost+found")
-"""In a data directory: QEMU's user owns files in the first."""
+"""Entries of the data directory that other users own; QEMU's user owns files in ``vm``."""
 
 
 def is_local(args: argparse.Namespace) -> bool:
-    """Whether the node of this host was meant."""
+    """Return whether the command targets the node on this host."""
     return args.context in (None, LOCAL) and not args.address and not args.at_node
 
 
 def diagnose(args: argparse.Namespace, error: NovaCronError) -> list[tuple[str, Finding]]:
-    """The findings by check, where asking the node ended in *error*."""
+    """Diagnose why calling the node failed with *error*; return (check, finding) pairs."""
     node = _node(args, error)
     if not is_local(args):
         return [("node", node)]
     data = DataDirectory(find_data_directory(args, os.environ))
     findings: dict[str, Finding | None] = {"node": node}
-    # A node with a data directory of its own has nothing to do with the services.
+    # A node with a custom data directory is not the systemd service.
     is_service = data.root == SERVICE_DATA or not os.path.lexists(data.root)
     service = _unit(NODE_UNIT) if is_service else None
     if service is not None:
@@ -64,11 +64,11 @@ def diagnose(args: argparse.Namespace, error: NovaCronError) -> list[tuple[str, 
             # The usual remedy, `novacron boot`, would start a second node beside the service.
             remedy = "see the finding about the service"
             if service["ActiveState"] == "active" and data.root != SERVICE_DATA:
-                remedy = f"ask the service's node: sudo novacron doctor --data-dir {SERVICE_DATA}"
+                remedy = f"check the service's node: sudo novacron doctor --data-dir {SERVICE_DATA}"
             findings["node"] = node._replace(remedy=remedy)
     if not isinstance(error, ConfigError | DeniedError):
         findings["last-error"] = _last_error(data, in_journal=service is not None)
-    # With the caller's rights: it looks for what the node's user cannot reach, and opens no file.
+    # Runs as the caller, to find what the node's user cannot access. It opens no file.
     findings["data"] = _data_directory(data.root, service.get("User") if service else None)
     return [(check, finding) for check, finding in findings.items() if finding is not None]
 
@@ -85,7 +85,7 @@ def _node(args: argparse.Namespace, error: NovaCronError) -> Finding:
         return failed(
             "node.outdated",
             "the node runs an earlier release, which has no checks",
-            "upgrade it if need be, and restart it; VMs keep running",
+            "upgrade the node if necessary and restart it; VMs keep running",
             f"systemctl restart {NODE_UNIT}",
         )
     kind = error.code.rpartition(".")[2]
@@ -93,7 +93,7 @@ def _node(args: argparse.Namespace, error: NovaCronError) -> Finding:
 
 
 def _output(*argv: str) -> str:
-    """Empty where the program is missing, hangs or fails."""
+    """Return a program's standard output, or "" if it is missing, times out or fails."""
     try:
         return subprocess.run(
             argv,
@@ -108,7 +108,7 @@ def _output(*argv: str) -> str:
 
 
 def _unit(name: str) -> dict[str, str] | None:
-    """systemd's properties of a unit; None where it is not installed, or systemd cannot be asked."""
+    """Return a systemd unit's properties, or None if the unit or systemd is unavailable."""
     wanted = "LoadState,ActiveState,SubState,Result,ExecMainStatus,User"
     lines = _output("systemctl", "show", f"--property={wanted}", name).splitlines()
     found = dict(line.partition("=")[::2] for line in lines)
@@ -124,7 +124,7 @@ def judge_unit(name: str, unit: Mapping[str, str]) -> Finding:
         return failed(
             "service.masked",
             f"{name} is masked",
-            "unmask and start it",
+            "unmask and start the service",
             f"systemctl unmask {name} && systemctl enable --now {name}",
         )
     if state == "failed" or unit["SubState"].startswith("auto-restart"):
@@ -133,22 +133,27 @@ def judge_unit(name: str, unit: Mapping[str, str]) -> Finding:
         return failed(
             "service.failed",
             f"{name} {how} ({unit['Result']}, status {status})",
-            "correct the configuration, then start it"
+            "correct the configuration, then start the service"
             if invalid
-            else "fix the cause, then start it",
+            else "fix the cause, then start the service",
             "novacron config check" if invalid else journal,
             f"systemctl reset-failed {name}; systemctl restart {name}",
         )
     if state == "inactive":
         return failed(
-            "service.stopped", f"{name} is stopped", "start it", f"systemctl enable --now {name}"
+            "service.stopped",
+            f"{name} is stopped",
+            "start the service",
+            f"systemctl enable --now {name}",
         )
     return warning("service.busy", f"{name} is {state}", "wait, and try again", journal)
 
 
 def _last_error(data: DataDirectory, *, in_journal: bool) -> Finding | None:
-    """The last error of the node's latest run. One that ends before its log is open, as over an
-    invalid configuration, is only in the journal."""
+    """Report the last error of the node's latest run.
+
+    An error before the log is opened, such as an invalid configuration, is only in the journal.
+    """
     lines: list[str] = []
     if in_journal:
         command = f"journalctl -u {NODE_UNIT} -n 30"
@@ -167,11 +172,11 @@ def _last_error(data: DataDirectory, *, in_journal: bool) -> Finding | None:
     message = last_error(lines)
     if not message:
         return None
-    return warning("node.last_error", message[:600], "read what led to it", command)
+    return warning("node.last_error", message[:600], "read the preceding log lines", command)
 
 
 def last_error(lines: list[str]) -> str:
-    """Of a node's output or log: the last error that no successful start has followed."""
+    """Return the last error in a node's log lines, unless a successful start follows it."""
     plain: list[str] = []
     for line in reversed(lines):
         try:
@@ -179,7 +184,7 @@ def last_error(lines: list[str]) -> str:
         except ValueError:
             record = None
         if not isinstance(record, dict):
-            # A traceback, or a complaint from before logging was set up.
+            # A traceback, or an error from before logging was set up.
             plain.insert(0, line.strip())
             continue
         if any(plain) or record.get("event") == "node_ready":
@@ -206,20 +211,20 @@ def _data_directory(root: Path, service_user: str | None) -> Finding | None:
     except (FileNotFoundError, NotADirectoryError):
         return None
     except PermissionError:
-        return skipped("data.denied", f"not checked: this user may not read {root}; use sudo")
+        return skipped("data.denied", f"not checked: no permission to read {root}; use sudo")
     except KeyError:
         return failed(
             "data.no_user",
             f"the service's user {service_user} does not exist",
-            "create it",
+            "create the user",
             f"useradd --system --home-dir {path} --shell /usr/sbin/nologin {service_user}",
         )
     if foreign is not None:
         owner = f"{service_user}:" if service_user else f"{uid}:{status.st_gid}"
         return failed(
             "data.owner",
-            f"{foreign} belongs to root, not to the node's user: root may have run a node here",
-            "give root's files back",
+            f"{foreign} is owned by root instead of the node's user; a node may have been run as root",
+            "restore the ownership",
             f"chown -R --from=root {owner} {path}",
         )
     free_bytes = space.f_bavail * space.f_frsize
@@ -227,7 +232,7 @@ def _data_directory(root: Path, service_user: str | None) -> Finding | None:
         return failed(
             "data.full",
             f"the file system of {root} is full",
-            "free space; old logs and quarantine/ can go, but never novacron.db-wal",
+            "free up space; old logs and quarantine/ can be deleted, but never novacron.db-wal",
             f"df -h {path}; df -i {path}",
         )
     return ok(f"{root} has the right owner, {readable(free_bytes)} free")
@@ -238,7 +243,7 @@ def _is_foreign(path: Path, node_uid: int) -> bool:
 
 
 def _files(root: Path) -> Iterator[Path]:
-    """The directory and its first two levels, which hold all that a node needs to start."""
+    """Yield *root* and its first two levels, which hold everything a node needs to start."""
     yield root
     for entry in root.iterdir():
         if entry.name not in _NOT_THE_NODES:

@@ -1,4 +1,4 @@
-"""``novacron events``: what changed on a node, or on all."""
+"""``novacron events``: list or follow the events of one node or the whole cluster."""
 
 from __future__ import annotations
 
@@ -19,45 +19,48 @@ from novacron.cli.stored import Subparsers
 from novacron.cli.times import clock, moment
 
 HOLD = 5
-"""Seconds that the node holds a call back while nothing happens."""
 _LINE = "{:<13}  {:<19}  {:<5}  {:<16}  {}"
-"""Of fixed widths: later rows are not known yet."""
+"""Fixed column widths, because later rows are not known yet."""
 _HEADS = ("NUMBER", "TIME", "KIND", "NAME", "CHANGE")
 
 
 def register(subparsers: Subparsers) -> None:
-    """Add ``events``."""
     parser = add_node_action(
         subparsers,
         "events",
         show_events,
-        "what changed: machines, images, tasks, nodes",
-        "Show what changed on a node, oldest first. It keeps the last 2,048 events since its start. With\n"
-        "--json each is an object on a line, as REST and the WebSocket have it.",
+        "Show VM, image, task and node events",
+        "Show a node's events, oldest first. A node keeps the last 2,048 events since it started. With\n--json, each event is one object per line, in the format of the REST API and WebSocket.",
         [
             ("novacron events --since 10m", "the last ten minutes"),
-            ("novacron events --cluster --watch", "of all nodes, and more as it comes"),
-            ("novacron events web --watch", "all about web, and more as it comes"),
-            ("novacron events --kind vm,task --after 1766078482113 --json", "go on in a script"),
+            ("novacron events --cluster --watch", "follow the events of all nodes"),
+            ("novacron events web --watch", "follow the events of web"),
+            ("novacron events --kind vm,task --after 1766078482113 --json", "resume in a script"),
         ],
-        {"1": "it failed, or events after --after are lost; the rest is printed"},
+        {"1": "failure, or events after --after were lost; the remaining events are printed"},
     )
     parser.add_argument(
-        "name", nargs="?", metavar="NAME", help="only about what has this name or id"
+        "name", nargs="?", metavar="NAME", help="only events of the object with this name or id"
     )
     parser.add_argument(
         "--kind",
         action="append",
         default=[],
         metavar="KIND",
-        help="only of vm, image, task or node; several with commas between",
+        help="only these kinds, comma-separated: vm, image, task, node",
     )
-    # Each node has numbers of its own.
+    # Event numbers are per node.
     scope = parser.add_mutually_exclusive_group()
-    scope.add_argument("--after", type=int, default=0, metavar="N", help="only past this number")
+    scope.add_argument(
+        "--after", type=int, default=0, metavar="N", help="only after event number N"
+    )
     add_cluster_option(scope, "events")
     parser.add_argument(
-        "--since", type=moment, default=0.0, metavar="TIME", help="only since 08:12, or 10m ago"
+        "--since",
+        type=moment,
+        default=0.0,
+        metavar="TIME",
+        help="only events since TIME: 08:12, 10m",
     )
     parser.add_argument(
         "-w",
@@ -66,7 +69,7 @@ def register(subparsers: Subparsers) -> None:
         "--follow",
         dest="follow",
         action="store_true",
-        help="go on with new ones, until Ctrl-C",
+        help="follow new events until Ctrl-C",
     )
     add_asking_options(parser)
 
@@ -88,7 +91,7 @@ def show_events(args: argparse.Namespace) -> int:
     while True:
         if lost := answer["lost"] and query["after"]:
             warn(
-                f"events after {query['after']} may be missing: the node restarted, or has dropped them"
+                f"events after {query['after']} may be missing: the node restarted or dropped them"
             )
         for event in answer["events"]:
             if event["time"] >= args.since:
@@ -116,9 +119,9 @@ def _show_cluster_events(args: argparse.Namespace, query: dict[str, Any]) -> int
         gone = [one for one in answer["missing_nodes"] if one["node_id"] not in before]
         warn_of_missing({"missing_nodes": gone}, "events")
         for node_id in before.keys() - missing.keys():
-            warn(f"{before[node_id]} is no longer missing")
+            warn(f"{before[node_id]} is reachable again")
         for name in answer["lost"]:
-            warn(f"events of {name} may be missing: it restarted, or has dropped them")
+            warn(f"events of {name} may be missing: the node restarted or dropped them")
         for event in answer["events"]:
             if event["time"] >= args.since:
                 line = f"{cell(event['node']):<16}  {_line(event)}"

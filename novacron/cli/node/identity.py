@@ -1,4 +1,4 @@
-"""``novacron identity``: which node a data directory is."""
+"""``novacron identity``: give a cloned node its own id."""
 
 from __future__ import annotations
 
@@ -10,29 +10,24 @@ from novacron.cli.stored import StoredNode, Subparsers, add_action
 
 
 def register(subparsers: Subparsers) -> None:
-    """Add ``identity`` and its action."""
     actions = add_group(
         subparsers,
         "identity",
-        "make a copied node a node of its own",
-        "A node is its id, which lies in its data directory. A copy of that directory, or of\n"
-        "the machine, is the same node: two that run at once are both left alone by the others.",
-        [("novacron identity new", "on the copy, while it is stopped")],
+        "Give a cloned node its own id",
+        "A node's id is stored in its data directory, so a copy of that directory or of the host has\nthe same id. Peers ignore both nodes while two run with the same id.",
+        [("novacron identity new", "run on the stopped clone")],
         files={
             "DATA_DIR/identity.json": "the node's id",
-            "DATA_DIR/quarantine/": "what was the original's alone",
+            "DATA_DIR/quarantine/": "files that belong to the original node",
         },
     )
     new = add_action(
         actions,
         "new",
-        "give a copied node an id of its own",
-        "Give this node a new id, or the one that system.node_id names. Run it on the copy, while that\n"
-        "is stopped; the original needs nothing. Virtual machines, images, tokens and the audit log\n"
-        "stay. The certificates and the transfers under way are the original's, and are set aside.\n"
-        "Cut short anywhere, run it again.",
-        [("novacron identity new --data-dir /srv/copy", "the copy that lies there")],
-        {"0": "the node has a new id", "1": "it has not; the message says why, and what to do"},
+        "Assign a new id to a cloned node",
+        "Give this node a new id, or the one in system.node_id. Run this on the stopped clone; the\noriginal needs no change. VMs, images, tokens and the audit log are kept. The original's\ncertificates and active transfers are quarantined. If interrupted, run the command again.",
+        [("novacron identity new --data-dir /srv/copy", "for the clone in that directory")],
+        {"0": "the node has a new id", "1": "the id was not changed; see the error message"},
     )
     new.set_defaults(run=take_new_id)
 
@@ -45,14 +40,13 @@ def take_new_id(args: argparse.Namespace) -> int:
     if args.json:
         print(as_json(done._asdict()))
         return 0
-    print(f"This node is {done.node_id} from now on; {done.before} is the original alone.")
+    print(f"This node's id is now {done.node_id}; the original keeps {done.before}.")
     for path in done.set_aside:
-        print(f"Set aside, since it is the original's: {path}")
+        print(f"Quarantined the original node's {path}")
     if done.outside:
-        print("Its certificate comes from outside: have one issued for the new id before it boots.")
+        print("The certificate is from an external CA: get one for the new id before booting.")
     elif done.had_joined:
         print(
-            "It is of no cluster yet. To join that of the original, make a token on the authority's "
-            "node (novacron token create --role node), then: novacron join HOST --token-file FILE"
+            "This node is not in a cluster. To join the original's cluster, create a token on the CA's node (novacron token create --role node), then run: novacron join HOST --token-file FILE"
         )
     return 0

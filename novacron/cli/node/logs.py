@@ -1,4 +1,4 @@
-"""``novacron logs``: what the node of this host logged, read from its files."""
+"""``novacron logs``: show the local node's log files."""
 
 from __future__ import annotations
 
@@ -23,10 +23,9 @@ LEVELS = ("debug", "info", "warning", "error", "critical")
 
 _BLOCK = 64 * 1024
 _PAUSE = 0.25
-"""Seconds between looks for new lines."""
 
 _OWN = frozenset(("time", "level", "logger", "message", "boot_id", "node_id", "exception", "stack"))
-"""Fields that have a place of their own in a line, or that are the same in most."""
+"""Fields not printed as key=value: they have their own column, or rarely change."""
 
 _CONTROLS = {code: f"\\u{code:04x}" for code in range(127, 160)}
 
@@ -38,53 +37,53 @@ class NoLogError(ApiError, NotFoundError):
 
 
 class LogDeniedError(ApiError, DeniedError):
-    """The log file is another user's."""
+    """Permission to read the log file was denied."""
 
     code = "cli.log_denied"
 
 
 def register(subparsers: Subparsers) -> None:
-    """Add ``logs``."""
     parser = add_node_action(
         subparsers,
         "logs",
         show_logs,
-        "what the node on this host logged",
-        "Show the newest lines of the node's log, with local times. It reads the node's\n"
-        "files, rotated ones too, so it works while the node is down.",
+        "Show the local node's log",
+        "Show the latest lines of the node's log, in local time. Reads the log files directly,\nincluding rotated ones, so it works while the node is down.",
         [
-            ("novacron logs --follow", "the newest lines, and new ones as they come"),
-            ("novacron logs --since 1h --level warning", "what went wrong in the last hour"),
+            ("novacron logs --follow", "show the latest lines and follow new ones"),
+            ("novacron logs --since 1h --level warning", "warnings and errors of the last hour"),
             ("novacron logs --component network -n 20", "the last 20 lines of one component"),
         ],
-        files={"DATA_DIR/log/novacron.log": "the log, a JSON object a line; .1, .2 … are older"},
+        files={
+            "DATA_DIR/log/novacron.log": "the log, one JSON object per line; .1, .2 … are older"
+        },
     )
     parser.add_argument(
         "-f",
         "--follow",
         action="store_true",
-        help="go on with new lines as they come, until Ctrl-C",
+        help="follow new lines until Ctrl-C",
     )
     parser.add_argument(
         "-n",
         "--lines",
         type=_count,
         metavar="N",
-        help=f"how many of the newest lines, or `all` (default: {DEFAULT_LINES}; with --since all)",
+        help=f"number of lines to show, or `all` (default: {DEFAULT_LINES}; all with --since)",
     )
     parser.add_argument(
         "--since",
         type=moment,
         metavar="TIME",
-        help="only what came later: 10m, 2h, 08:12, yesterday, 2026-01-31, or 2026-01-31T08:12Z",
+        help="only lines since TIME: 10m, 2h, 08:12, yesterday, 2026-01-31, or 2026-01-31T08:12Z",
     )
     parser.add_argument(
-        "--level", choices=LEVELS, default=LEVELS[0], help="only what is at least that severe"
+        "--level", choices=LEVELS, default=LEVELS[0], help="minimum severity to show"
     )
     parser.add_argument(
-        "--component", metavar="NAME", help="only this component's, e.g. network or dwcp"
+        "--component", metavar="NAME", help="only this component, e.g. network or dwcp"
     )
-    parser.add_argument("--json", action="store_true", help="print the lines as they are stored")
+    parser.add_argument("--json", action="store_true", help="print the raw JSON lines")
     add_configuration_options(parser)
 
 
@@ -92,7 +91,7 @@ def _count(text: str) -> int:
     if text == "all":
         return sys.maxsize
     if not text.isdecimal():
-        raise argparse.ArgumentTypeError(f"{text!r} is no number of lines: write 50, or all")
+        raise argparse.ArgumentTypeError(f"invalid line count {text!r}: expected a number, or all")
     return int(text)
 
 
@@ -116,7 +115,7 @@ def show_logs(args: argparse.Namespace) -> int:
 
 
 def _record(line: bytes) -> dict[str, Any]:
-    """The object in *line*; what is none becomes one with a message alone."""
+    """Parse a JSON log line; wrap any other line in a record with only a message."""
     try:
         found = json.loads(line)
     except (ValueError, RecursionError):
@@ -125,7 +124,7 @@ def _record(line: bytes) -> dict[str, Any]:
 
 
 def _stored(line: bytes) -> str:
-    """The line as it is, but for controls that JSON allows and terminals obey."""
+    """Decode a log line, escaping control characters that JSON allows but terminals obey."""
     return line.decode("utf-8", "replace").translate(_CONTROLS)
 
 
@@ -149,7 +148,7 @@ def _selection(args: argparse.Namespace) -> Callable[[dict[str, Any]], bool]:
 
 
 def readable(record: dict[str, Any]) -> str:
-    """``TIME LEVEL component: message key=value``, with an exception's traceback indented below."""
+    """Format a log record as ``TIME LEVEL component: message key=value``, plus any traceback."""
     at = instant(record.get("time"))
     level = str(record.get("level", ""))
     fields = "".join(
@@ -172,24 +171,20 @@ def _text(value: Any) -> str:
 
 
 def _shown(text: str) -> str:
-    """Without what would steer the terminal: a part of it may be another machine's."""
+    """Escape terminal control characters in *text*, which may come from another host."""
     if text.isprintable():
         return text
     return "".join(one if one.isprintable() else repr(one)[1:-1] for one in text)
 
 
 class LogFiles:
-    """The log and its rotated files as one, oldest line first; it survives further rotation."""
+    """Reads the log and its rotated files as one stream, oldest first, across rotations."""
 
     def __init__(self, path: Path) -> None:
-        """
-        Raises:
-          NoLogError: there is none.
-          LogDeniedError: this user may not read it.
-        """
+        """Open the log. Raises NoLogError if it is missing, LogDeniedError if unreadable."""
         self._path = path
         self._files: list[BinaryIO] = []
-        """Those not yet read to their end, oldest first."""
+        """The files not yet fully read, oldest first."""
         self._partial = b""
         try:
             self._files = self._opened(None)
@@ -197,15 +192,14 @@ class LogFiles:
             raise LogDeniedError(
                 f"cannot read the log {path}",
                 why=exc.strerror or str(exc),
-                remedy="run this with sudo, or name the node's directory with --data-dir",
+                remedy="run this with sudo, or give the node's directory with --data-dir",
                 key="system.data_dir",
             ) from exc
         if not self._files:
             raise NoLogError(
-                f"there is no log in {path.parent}",
+                f"no log found in {path.parent}",
                 why="no node has logged there yet, or system.log_file is off",
-                remedy="name the node's directory with --data-dir; what a node says on standard error "
-                "is in the journal under systemd: journalctl -u novacron",
+                remedy="give the node's directory with --data-dir; under systemd, the node's standard error is in the journal: journalctl -u novacron",
                 key="system.log_file",
             )
 
@@ -217,7 +211,7 @@ class LogFiles:
             file.close()
 
     def _opened(self, known: os.stat_result | None) -> list[BinaryIO]:
-        """The files that are newer than *known*, all without it; oldest first."""
+        """Open the log files newer than *known* (all if None), oldest first."""
         found: list[BinaryIO] = []
         seen = set()
         number = 0
@@ -228,20 +222,20 @@ class LogFiles:
                 file = path.open("rb")
             except FileNotFoundError:
                 if number == 1:
-                    continue  # Between two names, while it is rotated.
+                    continue  # The log is being rotated.
                 break
             status = os.fstat(file.fileno())
             if known is not None and os.path.samestat(status, known):
                 file.close()
                 return found[::-1]
-            # One that was rotated while this looked is met again, one number on.
+            # A file rotated during this scan appears again under the next number.
             if (place := (status.st_dev, status.st_ino)) in seen:
                 file.close()
             else:
                 seen.add(place)
                 found.append(file)
         if known is not None:
-            # It has left the row, by another name: those behind the newest are older than it.
+            # *known* was renamed out of the sequence, so only the newest file is newer.
             while len(found) > 1:
                 found.pop().close()
         return found[::-1]
@@ -249,7 +243,7 @@ class LogFiles:
     def go_back(
         self, lines: int, takes: Callable[[dict[str, Any]], bool], since: float | None
     ) -> None:
-        """Stand before the newest *lines* that *takes* takes, and not before the time *since*."""
+        """Seek to the last *lines* matching records, but not before the time *since*."""
         for index in range(len(self._files) - 1, -1, -1):
             file = self._files[index]
             for offset, line in _backwards(file):
@@ -265,18 +259,18 @@ class LogFiles:
             file.seek(0)
 
     def lines(self) -> Iterator[bytes]:
-        """The whole lines up to now; called again, those that came since."""
+        """Yield the complete log lines written since the previous call."""
         while True:
             file = self._files[0]
             if os.fstat(file.fileno()).st_size < file.tell():
-                file.seek(0)  # It was emptied in place.
+                file.seek(0)  # Truncated in place.
                 self._partial = b""
             yield from self._rest_of(file)
             if len(self._files) == 1:
                 self._find_newer(file)
                 if len(self._files) == 1:
-                    return  # The last one stays, for what comes.
-                # What was written between the end above and the rotation.
+                    return  # Keep the newest file open for new lines.
+                # Lines written between the read above and the rotation.
                 yield from self._rest_of(file)
             self._files.pop(0).close()
             self._partial = b""
@@ -295,11 +289,11 @@ class LogFiles:
             if not os.path.samestat(os.stat(self._path), here):
                 self._files += self._opened(here)
         except OSError:
-            return  # Moved away, and nothing was logged since.
+            return  # The log was moved, and nothing has been logged since.
 
 
 def _backwards(file: BinaryIO) -> Iterator[tuple[int, bytes]]:
-    """The whole lines of *file*, last first, each with where it begins and without its end."""
+    """Yield (offset, line) for the complete lines of *file*, last first, without newlines."""
     position = file.seek(0, os.SEEK_END)
     rest = b""
     ended = False
@@ -313,7 +307,7 @@ def _backwards(file: BinaryIO) -> Iterator[tuple[int, bytes]]:
             end -= len(line)
             if ended:
                 yield end, line
-            ended = True  # What follows the last end of a line is none yet.
+            ended = True  # Data after the last newline is not a complete line.
             end -= 1
         rest = first
     if ended:

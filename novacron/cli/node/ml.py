@@ -1,4 +1,4 @@
-"""``novacron ml``: the models that predict bandwidth and lifetimes."""
+"""``novacron ml``: manage the models that predict link bandwidth and VM lifetimes."""
 
 from __future__ import annotations
 
@@ -24,58 +24,55 @@ from novacron.cli.task_progress import Task, Work
 
 
 def register(subparsers: Subparsers) -> None:
-    """Add ``ml`` and its actions."""
     actions = add_group(
         subparsers,
         "ml",
-        "models that predict: list, show, train, promote, rollback",
-        "A node has two models: `bandwidth` predicts its links, `lifetimes` how long machines stay. Both\n"
-        "come trained, and can learn from what the node has seen. Without an action it lists.",
+        "Manage the prediction models",
+        "A node has two models: `bandwidth` predicts link bandwidth, and `lifetimes` predicts VM\nlifetimes. Both ship trained and can be retrained on the node's data. The default action is `list`.",
         [
-            ("novacron ml", "which versions are in use"),
-            ("novacron ml train bandwidth --promote", "learn, and use it if it is better"),
+            ("novacron ml", "show the versions in use"),
+            ("novacron ml train bandwidth --promote", "train, and use the result if it is better"),
         ],
     )
     add_node_action(
         actions,
         "list",
         list_models,
-        "list the models and their versions",
-        "List the versions of each model, and say which is in use.",
-        [("novacron ml list --node node-b", "those of another node")],
+        "List the models and their versions",
+        "List the versions of each model and mark the one in use.",
+        [("novacron ml list --node node-b", "on another node")],
     )
     showing = add_node_action(
         actions,
         "show",
         show,
-        "show a model's card, and how it does",
-        "Show what a version was trained on, its figures, and how the model does on this node.",
+        "Show a model's card and accuracy",
+        "Show a version's training data and metrics, and the model's accuracy on this node.",
         [("novacron ml show lifetimes", "the version in use")],
     )
     training = add_node_action(
         actions,
         "train",
         train,
-        "train a new version",
-        "Learn from the first four fifths of what the node has seen, and judge on the rest. The same data\n"
-        "and seed give the same version. It is not used until it is promoted.",
+        "Train a new model version",
+        "Train on the first 80 % of the node's recorded data and evaluate on the rest. The same data and\nseed give the same version. The new version is not used until it is promoted.",
         [("novacron ml train bandwidth --traces /srv/traces", "from files on the node")],
     )
     promoting = add_node_action(
         actions,
         "promote",
         promote,
-        "use a version from now on",
-        "Use a version at once, if its digest is right and it passes a test prediction.",
-        [("novacron ml promote bandwidth shipped", "the one that came with the release")],
+        "Activate a model version",
+        "Activate a version immediately, if its digest matches and it passes a test prediction.",
+        [("novacron ml promote bandwidth shipped", "the version shipped with the release")],
     )
     back = add_node_action(
         actions,
         "rollback",
         rollback,
-        "take back the last promotion",
-        "Use the version from before the last promotion. Given again, it goes further back.",
-        [("novacron ml rollback bandwidth", "as before")],
+        "Roll back the last promotion",
+        "Activate the version from before the last promotion. Repeat to go further back.",
+        [("novacron ml rollback bandwidth", "return to the previous version")],
     )
     for parser in (showing, training, promoting, back):
         parser.add_argument(
@@ -93,15 +90,15 @@ def register(subparsers: Subparsers) -> None:
         "--traces",
         type=os.path.abspath,
         metavar="PATH",
-        help="learn bandwidth from this file or directory on the node; takes the role admin",
+        help="train bandwidth on this file or directory on the node; requires the admin role",
     )
     training.add_argument(
-        "--seed", type=int, default=0, metavar="N", help="of the random numbers (default: 0)"
+        "--seed", type=int, default=0, metavar="N", help="random seed (default: 0)"
     )
     training.add_argument(
         "--promote",
         action="store_true",
-        help="use it if it beats the version in use and the simple rules",
+        help="promote the new version if it beats the current one and the baseline heuristics",
     )
     add_task_options(training)
     add_shared_options(actions)
@@ -132,8 +129,8 @@ def list_models(args: argparse.Namespace) -> int:
 
 def _state(model: Mapping[str, Any], one: Mapping[str, Any]) -> str:
     if one["problem"]:
-        return "damaged"
-    return str(model["state"]) if one["version"] == model["version"] else "kept"
+        return "corrupt"
+    return str(model["state"]) if one["version"] == model["version"] else "inactive"
 
 
 def show(args: argparse.Namespace) -> int:
@@ -161,7 +158,7 @@ def train(args: argparse.Namespace) -> int:
         copy = args.traces and staging.source(
             args.traces, recursive=True, is_utf8=locales.is_utf8(args.traces)
         )
-        traces = str(copy) if copy else args.traces and require_utf8(args.traces, "rename it")
+        traces = str(copy) if copy else args.traces and require_utf8(args.traces, "rename the file")
         body = {"seed": args.seed, "traces": traces, "promote": args.promote}
         return work.carry_out([lambda client: client.post(path, body)], _trained)
 
@@ -171,7 +168,9 @@ def _trained(task: Task) -> str:
     name, version = result["model"], result["version"]
     verdict = "beats" if result["better"] else "does not beat"
     use = (
-        "it is in use" if result["promoted"] else f"`novacron ml promote {name} {version}` uses it"
+        "now in use"
+        if result["promoted"]
+        else f"use it with `novacron ml promote {name} {version}`"
     )
     return (
         f"version {version} of {name} {verdict} the best so far on held-out data; {use}\n"
