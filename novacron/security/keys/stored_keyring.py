@@ -1,8 +1,8 @@
-"""The keyring as a file that several processes change, and the master keys that open it.
+"""Keyring persistence across processes, and master key rotation.
 
-A running node, ``novacron keys`` and a second node that is started by mistake may all be at it: who
-changes it holds a lock and starts from what is in the file. The rotation of the master key is a
-sequence of such changes, and after each of them the keyring opens.
+The node, ``novacron keys`` and an accidentally started second node may all use the file, so every
+writer takes a lock and rereads it first. A master key rotation is a sequence of such writes, and
+the keyring can be unsealed after each one.
 """
 
 from __future__ import annotations
@@ -29,16 +29,16 @@ _LOG = logging.getLogger("novacron.security")
 
 
 class View(Record):
-    """A snapshot of the keyring after its latest change, which can be read without the lock."""
+    """A snapshot of the keyring after its latest change, readable without the lock."""
 
     keys: tuple[DataKey, ...] = ()
     active: DataKey | None = None
     opened_by: tuple[str, ...] = ()
-    """References of the master keys that open it; empty for a file of version 1."""
+    """References to the master keys that can unseal the keyring; empty for format version 1."""
 
 
 class StoredKeyring:
-    """The file, in memory and on disk."""
+    """The keyring file and its in-memory copy."""
 
     def __init__(
         self,
@@ -60,17 +60,17 @@ class StoredKeyring:
         self._keys: dict[str, DataKey] = {}
         self._active = ""
         self._budget = 0
-        """Messages that are reserved for the active key and not used."""
+        """Messages reserved for the active key and not yet used."""
         self._stamp: documents.Stamp | None = None
         self._complained: documents.Stamp | None = None
-        """The stamp of a file that could not be used, so that it is logged once."""
+        """The stamp of an unusable file, so that the error is logged only once."""
         self._view = View()
 
     def __repr__(self) -> str:
         return f"{type(self).__name__}({self.path}, {len(self._keys)} keys)"
 
     def close(self) -> None:
-        """Forget the keys."""
+        """Drop the keys from memory."""
         with self._mutex:
             self._ring = None
             self._slots = []
@@ -83,25 +83,23 @@ class StoredKeyring:
     # --- The master key ---------------------------------------------------------------------------
 
     def rotate_master(self, replacement: str | None = None) -> None:
-        """Have another master key open the keyring. Data stay as they are. Blocks.
+        """Rotate the master key without re-encrypting any data. Blocks.
 
         Args:
-          replacement: Reference to the new master key. From now on both open the keyring; the old
-            one no longer does once the node works with the new one (:meth:`settle`). None makes
-            a key that takes the place of the file in the data directory at once; only where that
-            is the one in use.
+          replacement: A reference to the new master key. Both keys unseal the keyring until the
+            node uses the new one (:meth:`finish_rotation`). None generates a key and replaces the
+            node-managed key file immediately.
 
         Raises:
-          KeyringError: the key in use is not this node's to replace, or is the one it should be
-            replaced with.
-          SecretReferenceError, KeyModuleError, KeyModuleAwayError: one of the two cannot be used.
+          KeyringError: The node does not manage the current key, or the new key is the same.
+          SecretReferenceError, KeyModuleError, KeyModuleUnavailableError: Either key is unusable.
         """
         source = self._source
         if replacement is None and not source.owned:
             raise KeyringError(
-                "cannot replace the master key",
-                why=f"it comes from {source.reference}, which is not the node's to write",
-                remedy="put the new key elsewhere and name it with --to REFERENCE",
+                "cannot rotate the master key",
+                why=f"the key comes from {source.reference}, which the node does not manage",
+                remedy="store the new key elsewhere and pass it with --to REFERENCE",
                 key="security.master_key",
             )
         with self._exclusive():
@@ -118,32 +116,31 @@ class StoredKeyring:
             slot = new.seal(ring)
             if current.unseal([slot]) is not None:
                 raise KeyringError(
-                    "cannot replace the master key",
-                    why=f"{new.reference} is the one in use",
-                    remedy="name another one with --to REFERENCE",
+                    "cannot rotate the master key",
+                    why=f"{new.reference} is already the current master key",
+                    remedy="pass a different key with --to REFERENCE",
                     key="security.master_key",
                 )
             opened = new.unseal([slot])
             if opened is None or opened[1].key != ring.key:
-                # Found out now and not at the next boot.
+                # Fail now rather than at the next boot.
                 raise KeyringError(
-                    "cannot replace the master key",
-                    why=f"{new.reference} does not open what it has sealed",
-                    remedy="name a key that may both encrypt and decrypt; nothing was changed",
+                    "cannot rotate the master key",
+                    why=f"{new.reference} cannot decrypt its own ciphertext",
+                    remedy="use a key that permits both encrypt and decrypt; nothing was changed",
                     key="security.master_key",
                 )
-            # A rotation that nobody has taken over yet is replaced by this one.
+            # This replaces any unfinished rotation.
             self._save(ring, [self._slots[found[0]], slot])
             if replacement is None:
                 source.adopt_next()
                 self._renew_ring(new)
 
     def settle(self) -> bool:
-        """Finish a rotation of the master key: the one in use becomes the only one that opens the
-        keyring, if it is the new one. Blocks. Returns whether there was something to finish.
+        """Drop the old master key's slot if the new key is in use; return whether anything changed.
 
-        The ring key is made anew with it: a thief with the old master key and an old copy of the file
-        has the old ring key as well.
+        Blocks. Also replaces the ring key, which the old master key could recover from an old copy
+        of the file.
         """
         with self._exclusive():
             changed = self._begin()
@@ -159,9 +156,10 @@ class StoredKeyring:
             return True
 
     def _begin(self) -> bool:
-        """Bring memory up to the file, and the file to where a change may start from: without what
-        a rotation in place has left when it was cut short, and in the present version. Under the
-        lock. Returns whether the file was changed."""
+        """Reload the keyring, resolve any interrupted rotation and upgrade the file format.
+
+        The caller must hold the lock. Returns whether the keyring file was changed.
+        """
         self._refresh()
         source = self._source
         following = source.read_next()
@@ -176,27 +174,28 @@ class StoredKeyring:
         return True
 
     def unsettled(self) -> bool:
-        """Whether two master keys open the keyring."""
+        """Return whether both the old and the new master key can unseal the keyring."""
         return len(self._view.opened_by) > 1
 
     def take_over(
         self, reference: str, options: ModuleOptions | None = None, *, settle: bool = True
     ) -> None:
-        """Go over to the master key *reference* means, which :meth:`rotate_master` has prepared.
-        Blocks. What is sealed and opened meanwhile is not disturbed. Without *settle*, the caller
-        calls :meth:`settle`, and a failure here always means that nothing has changed.
+        """Switch to the master key that :meth:`rotate_master` has added.
+
+        Blocks, but does not disturb concurrent encryption. With *finish* false, the caller must
+        call :meth:`finish_rotation`, and an error here means that nothing changed.
 
         Raises:
-          KeyringError: the keyring was not prepared for that key. The other one stays in use.
-          SecretReferenceError, KeyModuleError, KeyModuleAwayError: it cannot be used.
+          KeyringError: The keyring has no slot for that key; the current key stays in use.
+          SecretReferenceError, KeyModuleError, KeyModuleUnavailableError: The key is unusable.
         """
         with self._exclusive():
             self._refresh()
             source = MasterKeySource(self._directory, reference, self._environ, options)
             if source.read().unseal(self._slots) is None:
                 raise KeyringError(
-                    "cannot go over to another master key",
-                    why=f"{source.reference} is none that opens the keyring",
+                    "cannot switch to the new master key",
+                    why=f"{source.reference} cannot unseal the keyring",
                     remedy="run `novacron keys rotate --master --to REFERENCE` first",
                     key="security.master_key",
                 )
@@ -205,14 +204,14 @@ class StoredKeyring:
             self.settle()
 
     def _renew_ring(self, master: MasterKey) -> None:
-        """A new ring key, sealed by *master* alone, in the place of the present one."""
+        """Replace the ring key with a new one, sealed only by *master*."""
         old, new = self._opened(), RingKey.new()
         try:
             keys = {id: key.rewrapped(old, new) for id, key in self._keys.items()}
         except ValueError:
             raise KeyringError(
-                "cannot wrap the data keys anew",
-                why="one of them is damaged",
+                "cannot rewrap the data keys",
+                why="a data key is corrupt",
                 remedy=f"restore {self.path} from a backup",
                 key="security.master_key",
             ) from None
@@ -229,7 +228,7 @@ class StoredKeyring:
 
     @contextlib.contextmanager
     def _exclusive(self) -> Iterator[None]:
-        """Hold the lock between processes; within this one it may be held already."""
+        """Hold the inter-process keyring lock (re-entrant)."""
         with self._mutex:
             if self._locked:
                 yield
@@ -247,7 +246,7 @@ class StoredKeyring:
     def _opened(self) -> RingKey:
         if self._ring is None:
             raise KeyringError(
-                "cannot use the keyring", why="it is not open", remedy="start the node again"
+                "cannot use the keyring", why="the keyring is not open", remedy="restart the node"
             )
         return self._ring
 
@@ -259,13 +258,13 @@ class StoredKeyring:
         try:
             self._write()
         except BaseException:
-            # What is in the file now is found out by the next use.
+            # The next use rereads the file.
             self._ring, self._slots, self._keys = before
             self._stamp = None
             raise
 
     def _write(self) -> None:
-        # If the write fails memory is ahead of the file; without a stamp the next use reads it again.
+        # Clear the stamp, so that a failed write makes the next use reread the file.
         self._stamp = None
         data = keyring_file.encoded(self._opened(), self._slots, self._active, self._keys)
         write_file(self.path, data)
@@ -273,15 +272,16 @@ class StoredKeyring:
         self._publish()
 
     def _refresh(self) -> None:
-        """Take over what the command line has changed since."""
+        """Reload the keyring if another process has changed the file."""
         self._opened()
         if documents.stamp(self.path) != self._stamp:
             self._load()
 
     def _look(self) -> None:
-        """Like :meth:`_refresh`, before encrypting: if what has changed cannot be used, the keys of
-        before stay in use, and data sealed with them open later as well. Changing the file is what
-        :meth:`_refresh` has to allow first."""
+        """Reload a changed keyring file, falling back to the loaded keys if it is unusable.
+
+        Safe for encryption, since the loaded keys stay valid. Writers must use :meth:`_refresh`.
+        """
         self._opened()
         stamp = documents.stamp(self.path)
         if stamp in (self._stamp, self._complained):
@@ -293,7 +293,7 @@ class StoredKeyring:
                 raise
             self._complained = stamp
             _LOG.error(
-                "The keyring in %s changed and cannot be used; the keys read before stay in use.",
+                "cannot reload the keyring %s; still using the previously loaded keys",
                 self.path,
                 extra={"why": str(exc)},
             )
@@ -306,9 +306,9 @@ class StoredKeyring:
             ring = self._unsealed(content)
             if not content.authentic(ring):
                 raise KeyringError(
-                    f"cannot trust the keyring {self.path}",
-                    why="somebody without the master key has changed it",
-                    remedy="restore it from a backup, and find out who wrote to it",
+                    f"cannot verify the keyring {self.path}",
+                    why="MAC mismatch: the file was modified without the master key",
+                    remedy="restore the keyring from a backup, and find out who modified it",
                     key="security.master_key",
                 )
         for id, known in self._keys.items():
@@ -322,7 +322,7 @@ class StoredKeyring:
         self._publish()
 
     def _unsealed(self, content: KeyringContent) -> RingKey:
-        """The ring key of *content*, by the master key in use or the one that is to follow it."""
+        """Unseal the ring key with the pending or the current master key."""
         source = self._source
         following = source.read_next()
         if following is not None and (ring := _by(following, content)) is not None:
@@ -330,7 +330,7 @@ class StoredKeyring:
         if source.missing():
             raise KeyringError(
                 f"cannot find the master key {source.path}",
-                why="the keyring is there, and nothing else opens it",
+                why="the keyring exists and cannot be unsealed without that key",
                 remedy="restore the file from a backup; see the runbook lost-master-key",
                 key="security.master_key",
             )
@@ -341,9 +341,8 @@ class StoredKeyring:
     def _wrong_master(self, source: MasterKeySource) -> KeyringError:
         return KeyringError(
             f"cannot open the keyring {self.path}",
-            why=f"{source.reference} is not the master key it was made with",
-            remedy="put back the master key that was in use (a command beside a node wants its "
-            "--config); see the runbook lost-master-key",
+            why=f"{source.reference} is not the master key that sealed the keyring",
+            remedy="restore the original master key (or pass the node's --config to this command); see the runbook lost-master-key",
             key="security.master_key",
         )
 

@@ -1,1 +1,1 @@
-"""Certificates: the authority of a cluster, what it issues, revokes and replaces, and joining by token."""
+"""The cluster PKI: the CA, certificate issuance, revocation, CA rotation, and joining."""

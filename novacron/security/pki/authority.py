@@ -1,9 +1,9 @@
-"""The node's own certificate authority: ECDSA P-256, its key sealed by the keyring.
+"""The built-in CA: ECDSA P-256, with its key encrypted by the keyring.
 
-On a cluster of one it issues this node's certificate, and those of the nodes that join it. An
-authority that is kept elsewhere is configured with ``security.ca_certificate``. While its key is
-replaced (:mod:`novacron.security.pki.rotation`) there are two keys; the one of the first certificate in
-``pki/ca.pem`` issues, so that replacing that file goes over from one to the other.
+It issues the certificates of this node and of nodes that join. An external CA is configured with
+``security.ca_certificate``. During a CA rotation (:mod:`novacron.security.pki.rotation`) there are
+two keys; the first certificate in ``pki/ca.pem`` is the issuer, so replacing that file switches
+between them.
 """
 
 from __future__ import annotations
@@ -30,13 +30,13 @@ from novacron.security.storage import disk_errors, held, read_file, write_file
 _DAY = 86400.0
 _KEY_CONTEXT = b"novacron certificate authority key"
 _HASH_DIGITS = 16
-"""Digits of a key's hash in its file's name; two authorities of a cluster do not share 64 bits."""
+"""Hex digits of the key hash in a key's file name; 64 bits avoid collisions in a cluster."""
 
 
 class Authority:
-    """``pki/ca.key`` (sealed) and ``pki/ca.pem``. Every method blocks, on disk and on arithmetic.
+    """The built-in CA: ``pki/ca.key`` (encrypted) and ``pki/ca.pem``. All methods block.
 
-    The key of a new authority is ``pki/ca-<hash>.key`` until the rotation is over.
+    During a rotation, the new CA's key is in ``pki/ca-<hash>.key``.
     """
 
     def __init__(self, directory: DataDirectory, keyring: Keyring, days: int) -> None:
@@ -56,15 +56,15 @@ class Authority:
         force: bool = False,
         name: str = "",
     ) -> bytes:
-        """The authority's certificate as PEM, made or renewed if need be; with *force*, also when
-        it is not valid yet. A new one is called *name*, or after the node.
+        """Return the CA certificate as PEM, creating or renewing it if needed.
 
-        A renewed one has the same key and name, so that what was issued before stays valid. The key
-        is written first: a crash after it costs nothing but the certificate, made again here.
+        With *force*, a certificate that is not yet valid is renewed too. A new CA is named *name*,
+        or after the node. Renewal reuses the key and subject, so issued certificates stay valid.
+        The key is written first, so a crash loses only the certificate, which is then recreated.
 
         Raises:
-          CertificateError: the certificate is there and the key is not, or either is damaged.
-          ClockSetBackError: it is not valid yet.
+          CertificateError: The key is missing, or the key or certificate is corrupt.
+          ClockSetBackError: The certificate is not yet valid.
         """
         if data := read_file(self.path):
             current = load_certificates(data, str(self.path), "security.ca_days")[0]
@@ -90,10 +90,10 @@ class Authority:
         return made
 
     def _renew(self, now: float, backdate: float) -> bytes:
-        """A new certificate of the present key in place of the one that ends."""
+        """Renew the CA certificate with the current key."""
         with held(self.lock_path):
             current, bundle = self.certificate(), self.bundle()
-            # Also after the clock went back it must end later, or other nodes would not take it.
+            # It must expire later even if the clock went back, or peers would reject it.
             min_end = current.not_valid_after_utc.timestamp() + 1
             early = now < current.not_valid_before_utc.timestamp()
             made = self.self_signed(
@@ -102,20 +102,18 @@ class Authority:
             if bundle is None:
                 write_file(self.path, made.encode(), mode=0o644)
                 return made.encode()
-            # What the nodes trust is what the bundle lists: it goes to them as a newer one.
+            # Nodes trust what the bundle lists, so publish a new bundle.
             renewed = bundle._replace(roots=(made, *bundle.roots[1:]), made=now)
             return self.publish(renewed).pem()
 
     def issue(
         self, node_id: str, names: Sequence[str], days: float, now: float, backdate: float
     ) -> bytes:
-        """A fresh key and a certificate for it, as one PEM text: private, not yet on disk. For the
-        authority's own node: the certificate says so.
+        """Return a new private key and certificate for the CA's own node as PEM, without saving.
 
         Args:
-          names: DNS names and addresses it is valid for besides its node name.
-          backdate: Seconds its validity begins before *now*, so that a peer whose clock is a little
-            behind takes it.
+          names: Additional DNS and IP subject alternative names.
+          backdate_seconds: Moves notBefore into the past, to tolerate clock skew.
         """
         key = inspection.new_key()
         made = self.certify(key.public_key(), node_id, names, days, now, backdate, holder=True)
@@ -132,11 +130,11 @@ class Authority:
         *,
         holder: bool = False,
     ) -> x509.Certificate:
-        """A certificate for *key*, whose possession the applicant has proven; see :meth:`issue`.
+        """Issue a node certificate for *key*. The caller has verified proof of possession.
 
         Args:
-          holder: Name it as the node that holds this authority, by which one that joins knows whom
-            it may show its token. No request can ask for that name.
+          holder: Mark the node as the CA holder, so that joining nodes can trust it with their
+            token. A CSR cannot request this.
         """
         ca = self.certificate()
         end = min(now + days * _DAY, ca.not_valid_after_utc.timestamp())
@@ -156,29 +154,28 @@ class Authority:
         return _signed(builder, key, self._open_key(), now - backdate, end)
 
     def certificate(self) -> x509.Certificate:
-        """The authority's own certificate.
+        """Return the issuing CA's certificate.
 
         Raises:
-          NotAuthorityError: this node has none.
-          CertificateError: it is damaged.
+          NotAuthorityError: This node has no CA.
+          CertificateError: The certificate is corrupt.
         """
         return self.certificates()[0]
 
     def certificates(self) -> list[x509.Certificate]:
-        """The certificates of all trusted authorities, the one that issues first. Raises as
-        :meth:`certificate`."""
+        """Return all trusted CA certificates, the issuer first. Raises like :meth:`certificate`."""
         return load_certificates(self._read(), str(self.path), "security.ca_days")
 
     def hashes(self) -> list[str]:
-        """The hashes of the trusted authorities' keys, the one that issues first."""
+        """Return the key hashes of all trusted CAs, the issuer first."""
         return list(dict.fromkeys(map(authority_hash, self.certificates())))
 
     def bundle(self) -> TrustBundle | None:
-        """The trust bundle; None if the authority's key was never replaced.
+        """Return the trust bundle, or None if the CA has never been rotated.
 
         Raises:
-          NotAuthorityError: this node has no authority.
-          TrustBundleError: it is damaged.
+          NotAuthorityError: This node has no CA.
+          TrustBundleError: The bundle is corrupt.
         """
         return read_bundle(self._read(), str(self.path))
 
@@ -186,18 +183,19 @@ class Authority:
         if (data := read_file(self.path)) is None:
             raise NotAuthorityError(
                 "this node cannot issue certificates",
-                why=f"there is no authority {self.path}",
-                remedy="do this on the node where `novacron pki init` was run",
+                why=f"the CA certificate {self.path} does not exist",
+                remedy="run this command on the node where `novacron pki init` was run",
             )
         return data
 
     def publish(self, bundle: TrustBundle) -> TrustBundle:
-        """Put *bundle* in the place of the present one, durably, with the next number and signed by
-        every key that is trusted before or after; hold :attr:`lock_path` meanwhile.
+        """Number, sign and durably save a new trust bundle. The caller must hold :attr:`lock_path`.
+
+        Every CA key that is trusted before or after the change signs it.
 
         Raises:
-          CertificateError: a key that has to sign is not there.
-          StorageFailedError: the disk refuses; the present one stays.
+          CertificateError: A required signing key is missing.
+          StorageFailedError: The write failed; the current bundle is unchanged.
         """
         before = self.bundle()
         listed = load_certificates("".join(bundle.roots).encode(), str(self.path))
@@ -208,7 +206,7 @@ class Authority:
         return signed
 
     def sign_list(self, builder: x509.CertificateRevocationListBuilder) -> bytes:
-        """The revocation list of *builder*, signed, as PEM."""
+        """Sign the CRL in *builder* and return it as PEM."""
         signed = builder.issuer_name(self.certificate().subject).sign(
             self._open_key(), hashes.SHA256()
         )
@@ -222,7 +220,7 @@ class Authority:
         backdate: float,
         min_end: float = 0.0,
     ) -> str:
-        """A certificate for an authority with *key*, as PEM."""
+        """Return a self-signed CA certificate for *key*, as PEM."""
         end = max(min_end, now + self._days * _DAY)
         return as_pem(
             _signed(_as_authority(name), key.public_key(), key, now - backdate, end)
@@ -231,10 +229,11 @@ class Authority:
     def handover(
         self, key: ec.EllipticCurvePublicKey, now: float, backdate: float, end: float
     ) -> str:
-        """A certificate by the present authority for its successor's *key*, as PEM.
+        """Cross-sign the new CA's *key* with the current CA; return this handover certificate as
+        PEM.
 
-        It has the name of both: only so is it not counted where the old root allows no authority
-        below itself (RFC 5280 6.1.4 l).
+        Subject and issuer are equal, because only self-issued certificates are exempt from the old
+        root's path length of 0 (RFC 5280 6.1.4 l).
         """
         present = self.certificate()
         end = min(end, present.not_valid_after_utc.timestamp())
@@ -244,19 +243,19 @@ class Authority:
     # --- Keys -----------------------------------------------------------------------------------
 
     def successor_path(self, hash: str) -> Path:
-        """The file of a new authority's key, until the old one's is gone."""
+        """Return the path of a new CA's key, used until the old key is destroyed."""
         return self.path.with_name(f"ca-{hash[:_HASH_DIGITS]}.key")
 
     def successors(self) -> Iterator[Path]:
-        """Keys of new authorities that are there: one during a rotation."""
+        """Yield the key files of new CAs; there is one during a rotation."""
         return self.path.parent.glob("ca-*.key")
 
     def has_former_key(self, former: str) -> bool:
-        """After a rotation: whether the key of the authority *former* is not destroyed yet."""
+        """Return whether the key of the retired CA *former* still exists."""
         return self.successor_path(self.hashes()[0]).exists()
 
     def destroy_former_key(self) -> None:
-        """The new key takes the place of the old one, which no name leads to from then on."""
+        """Destroy the retired CA key by replacing its file with the new key."""
         path = self.successor_path(self.hashes()[0])
         if path.exists():
             with disk_errors("replace", self.key_path):
@@ -268,20 +267,20 @@ class Authority:
         write_file(path, self._keyring.encrypt(der, _KEY_CONTEXT))
 
     def key_of(self, hash: str) -> ec.EllipticCurvePrivateKey:
-        """The key whose public half has the *hash*.
+        """Load the CA private key with the public key hash *hash*.
 
         Raises:
-          CertificateError: it is not there.
-          KeyringError: it cannot be opened.
+          CertificateError: The key is missing.
+          KeyringError: The key cannot be decrypted.
         """
         successor = self.successor_path(hash)
         path = successor if successor.exists() else self.key_path
         key = self.open_key(path)
         if key_hash(key.public_key()) != hash:
             raise CertificateError(
-                f"cannot use the authority's key {path}",
-                why=f"it is not that of the authority {hash[:16]}… in {self.path}",
-                remedy="restore both from one backup: secrets/ and pki/ belong together",
+                f"cannot use the CA key {path}",
+                why=f"the key does not match the CA {hash[:16]}… in {self.path}",
+                remedy="restore secrets/ and pki/ from the same backup",
             )
         return key
 
@@ -291,16 +290,13 @@ class Authority:
     def open_key(self, path: Path) -> ec.EllipticCurvePrivateKey:
         if (sealed := read_file(path)) is None:
             raise CertificateError(
-                f"cannot find the authority's key {path}",
-                why="its certificate is there, and without the key nothing can be issued",
-                remedy=f"restore it from a backup, or move {self.path} away to start a new "
-                "authority that peers must then trust",
+                f"cannot find the CA key {path}",
+                why="the CA certificate exists, but cannot issue certificates without its key",
+                remedy=f"restore the key from a backup, or move {self.path} elsewhere to create a new CA that peers must then trust",
             )
         key = serialization.load_der_private_key(self._keyring.decrypt(sealed, _KEY_CONTEXT), None)
         if not isinstance(key, ec.EllipticCurvePrivateKey):
-            raise CertificateError(
-                f"cannot use the authority's key {path}", why="it is no ECDSA key"
-            )
+            raise CertificateError(f"cannot use the CA key {path}", why="not an ECDSA key")
         return key
 
 

@@ -1,6 +1,6 @@
-"""A voter's copy of the CA key: ``pki/voter-ca-<hash>.key``, sealed by that voter's own keyring.
+"""A voter's copy of the CA key: ``pki/voter-ca-<hash>.key``, encrypted by its own keyring.
 
-It never has the name ``pki/ca.key``: a node that lost ``joined.json`` would then take itself for the
+It is never named ``pki/ca.key``, or a node that lost ``joined.json`` would consider itself the
 first node of the cluster.
 """
 
@@ -23,7 +23,7 @@ from novacron.security.storage import disk_errors, held, write_file
 
 
 class AuthorityCopy(Authority):
-    """The authority on a node that has joined. Every method blocks."""
+    """The CA on a joined node, backed by a copy of the CA key. All methods block."""
 
     def __init__(self, directory: DataDirectory, keyring: Keyring, days: int) -> None:
         super().__init__(directory, keyring, days)
@@ -46,17 +46,17 @@ class AuthorityCopy(Authority):
         if not self.successor_path(hash).exists():
             raise NotAuthorityError(
                 f"this node has no copy of the CA key {hash[:16]}…",
-                why="only voters receive it, within seconds",
+                why="only voters receive the CA key, which takes a few seconds",
                 remedy="run this on a node that `novacron cluster status` lists with the CA key",
             )
         return super().key_of(hash)
 
     def receive(self, keys: Iterable[bytes]) -> list[str]:
-        """Store those of *keys* (DER) that belong to a trusted authority; returns their hashes.
+        """Store the DER *keys* that belong to a trusted CA, and return their hashes.
 
         Raises:
-          CertificateError: one is no private key.
-          StorageFailedError: the disk refuses.
+          CertificateError: A key is invalid.
+          StorageFailedError: A key cannot be written.
         """
         stored = []
         with held(self.lock_path):
@@ -64,7 +64,7 @@ class AuthorityCopy(Authority):
                 try:
                     key = serialization.load_der_private_key(der, None)
                 except FAULTS:
-                    raise CertificateError("refusing a CA key", why="it is damaged") from None
+                    raise CertificateError("refusing a CA key", why="the key is corrupt") from None
                 hash = key_hash(key.public_key())
                 if isinstance(key, ec.EllipticCurvePrivateKey) and hash in self.hashes():
                     self.write_key(self.successor_path(hash), key)
@@ -73,9 +73,9 @@ class AuthorityCopy(Authority):
 
 
 def demote_to_copies(own: Authority, directory: DataDirectory, joined_document: bytes) -> None:
-    """Make the first node an ordinary member, whose keys are copies like those of any voter.
+    """Turn the first node into an ordinary member that holds CA key copies like any voter.
 
-    Writing ``joined.json`` is the step: before it the copies are unused, after it the originals.
+    Writing ``joined.json`` is the commit point: the originals are used before it, the copies after.
     """
     with held(own.lock_path):
         for hash in own.hashes():

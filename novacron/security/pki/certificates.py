@@ -1,10 +1,9 @@
 """This node's TLS contexts, and the check of a peer's certificate (:meth:`Certificates.identify`).
 
-A context lives as long as the node: a renewed certificate is loaded into it, so that every new
-handshake uses it and nobody who holds the context has to know. One with a key of another type comes in new
-contexts, since a context keeps a certificate for each type of key. Between nodes: TLS 1.3 only
-(RFC 8446), both sides with a certificate, no session tickets, since a resumed session would skip
-the checks of dates.
+A renewed certificate is loaded into the existing contexts, so new handshakes use it transparently.
+A change of key type needs new contexts, because a context holds one certificate per key type. Nodes
+use mutual TLS 1.3 (RFC 8446) without session tickets, since resumption would skip the validity
+checks.
 """
 
 from __future__ import annotations
@@ -36,19 +35,17 @@ if TYPE_CHECKING:
 
 _EXPIRY = Gauge(
     "novacron_certificate_expiry_timestamp_seconds",
-    "When this node's certificate expires, in seconds since the epoch.",
+    "Expiry time of this node's certificate, in seconds since the epoch.",
 )
-_RENEWALS = Counter(
-    "novacron_certificate_renewals_total", "Certificates taken into use after the first one."
-)
+_RENEWALS = Counter("novacron_certificate_renewals_total", "Certificate renewals on this node.")
 
 
 _MOST_PRESENTED = 4
-"""Certificates of a peer's chain that are looked at; a handover is the second."""
+"""How many certificates of a peer's chain are examined; a handover comes second."""
 
 
 class PeerIdentity(Record):
-    """The node that a checked certificate names."""
+    """The node identity in a verified peer certificate."""
 
     node_id: str
     serial: str
@@ -56,11 +53,11 @@ class PeerIdentity(Record):
     not_after: float
     """Seconds since the epoch."""
     authority: str
-    """Hash of the key that has issued the certificate."""
+    """The key hash of the issuing CA."""
 
 
 class Certificates:
-    """This node's certificates. :meth:`open` and :meth:`examine` block; the rest does not."""
+    """This node's certificates and TLS contexts. :meth:`open` and :meth:`find_renewal` block."""
 
     def __init__(
         self,
@@ -84,12 +81,12 @@ class Certificates:
         self.revocations = Revocations(directory)
 
     def open(self, node_id: str) -> list[str]:
-        """Check what is there, issue what is missing; returns warnings for the operator.
+        """Load and verify the node's certificates, issuing missing ones; return warnings.
 
         Raises:
-          CertificateError: a certificate cannot be used; the message says which of its parts.
-          ClockSetBackError: it is not valid yet.
-          KeyringError: the authority's key does not open.
+          CertificateError: A certificate is unusable.
+          ClockSetBackError: A certificate is not yet valid.
+          KeyringError: The CA key cannot be decrypted.
         """
         self.close()
         self._source = self._outside_source(node_id) or self._kept_source(node_id)
@@ -102,11 +99,10 @@ class Certificates:
         )
 
     def check(self, node_id: str) -> None:
-        """Whether :meth:`open` could use the certificates that the configuration names; those that the
-        node makes itself are made anew where they are of no use. *node_id* is empty where the node has
-        none yet. Blocks, and changes nothing.
+        """Check the configured external certificates, and raise as :meth:`open` would.
 
-        Raises as :meth:`open`.
+        Self-issued ones need no check, since they are reissued if unusable. *node_id* is empty
+        before the first boot. Blocks; read-only.
         """
         source = self._outside_source(node_id)
         if source is not None:
@@ -122,7 +118,7 @@ class Certificates:
 
     def _kept_source(self, node_id: str) -> MaterialSource:
         if (self._directory.pki / "joining.json").exists():
-            # A join that was cut short after it was granted is finished here.
+            # Complete a join that was interrupted after it was granted.
             from novacron.security.pki.join_journal import finish
 
             finish(self._directory)
@@ -141,7 +137,7 @@ class Certificates:
         )
 
     def close(self) -> None:
-        """Forget everything; contexts that were given out go on working."""
+        """Drop all loaded certificates; existing TLS contexts remain usable."""
         if self._source is not None:
             self._source.close()
         self._source = self._material = self._roots = None
@@ -150,9 +146,9 @@ class Certificates:
     # --- Renewal --------------------------------------------------------------------------------
 
     def examine(self, *, force: bool = False) -> tuple[Material | None, list[str]]:
-        """Issue or find newer material, if there should be or is any; and warnings. Blocks.
+        """Issue or load a newer certificate if needed; return it (or None) and any warnings.
 
-        Hand the result to :meth:`adopt` on the event loop.
+        Blocks. Pass the result to :meth:`install` on the event loop.
         """
         source = self._opened_source()
         current = self.material
@@ -164,15 +160,15 @@ class Certificates:
         return (found if changed else None), self._take_warnings()
 
     def adopt(self, material: Material) -> None:
-        """Have every context use *material* from the next handshake on.
+        """Load *material* into all TLS contexts, effective from the next handshake.
 
-        Takes about a millisecond. Not in a thread: a handshake that began between the certificate
-        and its key would fail.
+        Takes about 1 ms. Do not call from a thread: a handshake between loading the certificate and
+        its key would fail.
         """
         before = self.material
         if not set(before.authorities) <= set(material.authorities):
-            # A context cannot be made to forget a root. These two are asked for anew with each
-            # connection; of the REST listener's clients identify decides.
+            # A context cannot drop a root. These two are fetched per connection, so recreate them;
+            # REST clients are checked by identify.
             self._contexts.pop("server", None)
             self._contexts.pop("client", None)
         held: dict[str, ssl.SSLContext] = {}
@@ -182,7 +178,7 @@ class Certificates:
             _load(context, material)
         self._material = material
         if "api" in held:
-            # The REST listener holds on to its context, and asks at each handshake.
+            # The REST listener retains its context, so redirect each handshake.
             self._context("api").minimum_version = held["api"].minimum_version
             held["api"].sni_callback = self._show_present
         self._roots = None
@@ -206,28 +202,28 @@ class Certificates:
     @property
     def material(self) -> Material:
         if self._material is None:
-            raise CertificateError("cannot use the node's certificate", why="it is not loaded")
+            raise CertificateError(
+                "cannot use the node's certificate", why="the certificate is not loaded"
+            )
         return self._material
 
     @property
     def expiry_warning(self) -> str:
-        """Empty unless the certificate, when last examined, was near its end and not renewed."""
+        """The warning about a certificate that is near expiry and was not renewed, or ""."""
         return self._opened_source().expiry_warning
 
     @property
     def holds_authority(self) -> bool:
-        """Whether this is the first node, which has made the authority. A voter's copy of the key
-        does not count: see :attr:`holds_authority_key`."""
+        """Whether this node created the cluster CA. See also :attr:`holds_authority_key`."""
         return self._source is not None and self._source.kind == "own"
 
     @property
     def holds_authority_key(self) -> bool:
-        """Whether this node can issue and revoke: as the first node, or with a voter's copy of the
-        key. Costs a ``stat``."""
+        """Whether this node has the issuing CA's key, or a copy of it. Costs a ``stat``."""
         return self.authority_hashes()[0] in self.held_keys()
 
     def held_keys(self) -> tuple[str, ...]:
-        """The hashes of the trusted authorities whose key this node has."""
+        """Return the key hashes of the trusted CAs whose private key this node has."""
         if self.joined is None:
             return self.authority_hashes() if self.holds_authority else ()
         return tuple(
@@ -237,12 +233,13 @@ class Certificates:
         )
 
     def become_member(self, bundle: bytes) -> None:
-        """On the first node: another voter has published the trust *bundle*. Its key may be one that
-        this node lacks, so from now on it lives like a node that has joined. Blocks.
+        """Demote the first node to a member after another voter has published a trust *bundle*.
+
+        The bundle may list a CA whose key this node lacks. Blocks.
 
         Raises:
-          TrustBundleError: it is not to be believed; nothing has changed.
-          CertificateError, StorageFailedError: of this node's files.
+          TrustBundleError: The bundle is invalid; nothing was changed.
+          CertificateError, StorageFailedError: This node's files are unusable.
         """
         from novacron.security.pki import trust_bundle
         from novacron.security.pki.authority import Authority
@@ -259,32 +256,32 @@ class Certificates:
 
     @property
     def joined(self) -> JoinedMaterial | None:
-        """The source of this node's certificate, if it has joined another node's authority."""
+        """The certificate source if this node joined another node's CA, otherwise None."""
         source = self._source
         if source is None or source.kind != "joined":
             return None
         return cast("JoinedMaterial", source)
 
     def authority_hashes(self) -> tuple[str, ...]:
-        """SHA-256 (hexadecimal) of the public key of each trusted root, the one that issues first.
-        Imports nothing."""
+        """Return the hex SHA-256 key hash of each trusted CA, the issuer first. No X.509 import."""
         return self.material.authorities
 
     def issuer(self) -> str:
-        """The hash of the key that has issued this node's certificate."""
+        """Return the key hash of the CA that issued this node's certificate."""
         return self.material.issuer
 
     def cluster_hashes(self) -> tuple[str, ...]:
-        """The names of the cluster: the hash of its first authority's key, whatever has become of that
-        authority; then of all others it has now or had once. Imports nothing."""
+        """Return the CA key hashes that identify this cluster: the original CA's, then all others.
+
+        Includes retired CAs. Does not import X.509.
+        """
         bundle = self.material.bundle
         if bundle is None:
             return self.material.authorities
         return tuple(dict.fromkeys((bundle.cluster, *self.material.authorities, *bundle.former)))
 
     def replaced(self, authority: str) -> bool:
-        """Whether the authority with that key's hash is one the cluster had once, and trusts no
-        more. Imports nothing."""
+        """Return whether *authority* is the key hash of a retired cluster CA. No X.509 import."""
         bundle = self.material.bundle
         return (
             bundle is not None
@@ -293,8 +290,7 @@ class Certificates:
         )
 
     def succeeded_by(self, authority: str) -> bool:
-        """Whether the authority with that key's hash, of a peer's certificate, issues in the place of
-        the one that this node's certificate is of. Imports nothing."""
+        """Return whether a peer's CA *authority* has replaced this node's issuer. No X.509 import."""
         material = self.material
         return (
             self.joined is not None
@@ -303,29 +299,32 @@ class Certificates:
         )
 
     def server_context(self) -> ssl.SSLContext:
-        """For the peer listener. The peer's certificate is required; see :meth:`identify`."""
+        """Return the mutual TLS context for the peer listener; see also :meth:`identify`."""
         return self._context("server")
 
     def client_context(self) -> ssl.SSLContext:
-        """For sessions to peers. Host names are not checked, since a node is its id: the side that
-        connects must hand the peer's certificate to :meth:`identify`."""
+        """Return the TLS context for connections to peers.
+
+        Host names are not checked, because nodes are identified by id: the caller must pass the
+        peer's certificate to :meth:`identify`.
+        """
         return self._context("client")
 
     def api_context(self) -> ssl.SSLContext:
-        """For the REST listener: TLS 1.2 or 1.3, a client's certificate optional."""
+        """Return the REST listener's TLS context: TLS 1.2 or 1.3, client certificate optional."""
         return self._context("api")
 
     def identify(self, der: bytes, presented: Sequence[bytes] = ()) -> PeerIdentity:
-        """The node that the certificate *der* names, after checking it once more.
+        """Verify a peer's DER certificate and return its node identity.
 
-        TLS has checked chain and dates when the session began; a session outlives both. The first
-        call imports the X.509 library (30 ms): make it in a worker thread. Intermediate
-        certificates must be among those this node has itself; of those the peer has *presented*
-        (DER) only a handover counts, by which an authority of this cluster certifies its successor.
+        TLS checks the chain and validity only at the handshake, and a session can outlive both. The
+        first call imports X.509 (30 ms), so make it in a worker thread. Intermediates must be known
+        locally; from the *presented* chain (DER), only a handover certificate, by which a cluster
+        CA cross-signs its successor, is accepted.
 
         Raises:
-          PeerRejectedError: not signed by the authority we trust, outside its dates, revoked, or
-            without a node's name.
+          PeerRejectedError: The certificate is untrusted, outside its validity period, revoked, or
+            has no node id.
         """
         from novacron.security.pki import inspection
 
@@ -333,15 +332,14 @@ class Certificates:
             certificate = inspection.load_der(der)
             not_before, not_after = inspection.validity(certificate)
         except inspection.FAULTS as exc:
-            raise _rejected("it is no certificate") from exc
+            raise _rejected("not a valid X.509 certificate") from exc
         now = self._now()
         if now < not_before:
             raise _rejected(
-                f"it is not valid before {documents.to_text(not_before)}; one of the two clocks is "
-                "wrong"
+                f"the certificate is not valid before {documents.to_text(not_before)}; the clock of this host or the peer is wrong"
             )
         if now >= not_after:
-            raise _rejected(f"it expired at {documents.to_text(not_after)}")
+            raise _rejected(f"the certificate expired at {documents.to_text(not_after)}")
         roots, intermediates = self._trusted()
         issuer = inspection.issuer_of(certificate, roots, intermediates, now)
         if issuer is None and presented and self._opened_source().kind != "outside":
@@ -352,17 +350,16 @@ class Certificates:
                         handovers.append(found)
             issuer = inspection.issuer_of(certificate, roots, handovers, now)
         if issuer is None:
-            why = "it was not signed by the certificate authority this node trusts"
+            why = "the certificate is not signed by a trusted CA"
             bundle = self.material.bundle
             if bundle is not None and bundle.former and certificate.issuer == roots[0].subject:
-                why += (
-                    ", but perhaps by one that this cluster had before: a node that was away while "
-                    "the authority's key was replaced has to join again"
-                )
+                why += ", but possibly by a retired CA of this cluster: a node that was offline during a CA rotation must rejoin"
             raise _rejected(why)
         node_id = inspection.node_name(certificate)
         if node_id is None:
-            raise _rejected(f"it has not exactly one name {inspection.NODE_URI}<id>")
+            raise _rejected(
+                f"the certificate must have exactly one URI SAN {inspection.NODE_URI}<id>"
+            )
         serial = f"{certificate.serial_number:x}"
         revoked = self.revocations.find(serial)
         if revoked is not None:
@@ -395,7 +392,9 @@ class Certificates:
 
     def _opened_source(self) -> MaterialSource:
         if self._source is None:
-            raise CertificateError("cannot use the node's certificate", why="it is not loaded")
+            raise CertificateError(
+                "cannot use the node's certificate", why="the certificate is not loaded"
+            )
         return self._source
 
     def _trusted(self) -> tuple[list[x509.Certificate], list[x509.Certificate]]:
@@ -425,7 +424,7 @@ class Certificates:
             )
             context.verify_mode = ssl.CERT_OPTIONAL if kind == "api" else ssl.CERT_REQUIRED
             if kind == "api":
-                # In this order: who offers both, as browsers do, stays with HTTP/1.1.
+                # Order matters: clients that offer both, such as browsers, get HTTP/1.1.
                 context.set_alpn_protocols(["http/1.1", "h2"])
             _load(context, self.material)
             self._contexts[kind] = context
@@ -433,7 +432,7 @@ class Certificates:
 
 
 def _key_type(material: Material) -> type[object]:
-    """The type of the key that the certificate is for."""
+    """Return the type of the certificate's public key."""
     from novacron.security.pki.inspection import load_certificates
 
     certificate = load_certificates(material.trusted[1], str(material.certificate))[0]
@@ -442,7 +441,7 @@ def _key_type(material: Material) -> type[object]:
 
 def _load(context: ssl.SSLContext, material: Material) -> None:
     try:
-        # Without a password OpenSSL would ask on the terminal, and a boot would wait for an answer.
+        # Without a password callback, OpenSSL would prompt on the terminal and hang the boot.
         context.load_cert_chain(material.certificate, material.private_key, password=lambda: "")
         context.load_verify_locations(material.authority)
     except (ssl.SSLError, OSError) as exc:
@@ -455,10 +454,10 @@ def _load(context: ssl.SSLContext, material: Material) -> None:
 
 
 def _rejected(
-    why: str, remedy: str = "give the peer a certificate of this cluster's authority"
+    why: str, remedy: str = "give the peer a certificate issued by this cluster's CA"
 ) -> PeerRejectedError:
     return PeerRejectedError(
-        "refusing a peer's certificate",
+        "peer certificate rejected",
         why=why,
         remedy=remedy,
         key="security.ca_certificate",

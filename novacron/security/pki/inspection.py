@@ -1,9 +1,9 @@
-"""X.509 for the rest of the package: reading certificates, checking them, keys and signatures.
+"""X.509 primitives: parsing and validating certificates, keys and signatures.
 
-Importing this module costs 30 ms, so code that every boot runs imports it only where it is needed.
+Importing this module takes 30 ms, so code on the boot path imports it lazily.
 
-Chain building follows RFC 5280 as far as a closed cluster needs it: signature, basic constraints,
-dates. TLS checks the same again during each handshake; this is for the operator's message.
+Path validation covers the parts of RFC 5280 that a closed cluster needs: signatures, basic
+constraints and validity. TLS repeats these checks in each handshake; these give better messages.
 """
 
 from __future__ import annotations
@@ -28,10 +28,10 @@ from novacron import documents
 from novacron.security.errors import CertificateError, ClockSetBackError
 
 AUTHORITY_NAME = "NovaCron authority "
-"""Before the cluster's name in the authority's certificate."""
+"""Precedes the cluster name in the CA's common name."""
 NODE_URI = "urn:novacron:node:"
 AUTHORITY_URI = "urn:novacron:authority"
-"""In the certificate of the node that holds the authority's key, and in no other."""
+"""A URI SAN present only in the certificate of a node that holds the CA key."""
 _LONGEST_CHAIN = 8
 FAULTS: tuple[type[Exception], ...] = (
     ValueError,
@@ -43,74 +43,67 @@ FAULTS: tuple[type[Exception], ...] = (
     x509.DuplicateExtension,
     x509.UnsupportedGeneralNameType,
 )
-"""The library's exceptions for a certificate, request or list that it cannot read or verify. It
-parses a field when that is asked for, so any look at a stranger's may raise one."""
+"""Raised for an invalid certificate, CSR or CRL. Parsing is lazy, so any field access can raise."""
 
 
 def _readable(certificate: x509.Certificate) -> x509.Certificate:
-    """Raise one of :data:`FAULTS` now if a field that every caller uses cannot be read."""
+    """Parse the commonly used fields now, so that a malformed certificate fails early."""
     _ = certificate.issuer, certificate.subject, validity(certificate)
     return certificate
 
 
 def load_der(der: bytes) -> x509.Certificate:
-    """The certificate that a peer has shown. Raises one of :data:`FAULTS`."""
+    """Parse a DER certificate. Raises one of :data:`X509_ERRORS`."""
     return _readable(x509.load_der_x509_certificate(der))
 
 
 def validity(certificate: x509.Certificate) -> tuple[float, float]:
-    """Its beginning and its end, in seconds since the epoch."""
+    """Return a certificate's notBefore and notAfter, in seconds since the epoch."""
     return certificate.not_valid_before_utc.timestamp(), certificate.not_valid_after_utc.timestamp()
 
 
 def load_certificates(data: bytes, where: str, key: str = "") -> list[x509.Certificate]:
-    """Every certificate in the PEM text *data*, in order.
-
-    Raises:
-      CertificateError: there is none, or one of them is damaged.
-    """
+    """Parse all certificates in PEM *data*. Raises CertificateError if none or corrupt."""
     try:
         # The library raises ValueError if there is none.
         return [_readable(each) for each in x509.load_pem_x509_certificates(data)]
     except FAULTS as exc:
         raise CertificateError(
             f"cannot read the certificate {where}",
-            why="it is not valid PEM" if data.strip() else "the file is empty",
+            why="invalid PEM" if data.strip() else "the file is empty",
             remedy="restore the file, or export the certificate again as PEM",
             key=key,
         ) from exc
 
 
 def as_pem(certificate: x509.Certificate) -> bytes:
-    """*certificate*, and nothing else that stood beside it where it was read."""
+    """Encode a certificate as PEM."""
     return certificate.public_bytes(Encoding.PEM)
 
 
 def load_private_key(data: bytes, where: str, key: str) -> PrivateKeyTypes:
-    """The private key in the PEM text *data*.
-
-    Raises:
-      CertificateError: there is none, it is damaged, or it needs a pass phrase.
-    """
+    """Parse a PEM private key. Raises CertificateError if missing, corrupt or encrypted."""
     try:
         return serialization.load_pem_private_key(data, None)
     except TypeError:
-        why, remedy = "it is protected by a pass phrase", "store it without one, with mode 0600"
+        why, remedy = "the key is passphrase-protected", "store it unencrypted, with mode 0600"
     except (ValueError, UnsupportedAlgorithm):
-        why, remedy = "it is not a valid PEM private key", "restore it from where it was made"
+        why, remedy = "not a valid PEM private key", "restore the original key file"
     # Raised here, not above: the library's exception could quote the key.
     raise CertificateError(f"cannot read the private key {where}", why=why, remedy=remedy, key=key)
 
 
 def key_hash(key: PublicKeyTypes) -> str:
-    """SHA-256 of the public *key* (SubjectPublicKeyInfo, DER) in hexadecimal, by which an authority
-    is known: unlike that of its certificate, it stays when the certificate is renewed (RFC 7469)."""
+    """Return the hex SHA-256 of a public key's DER SubjectPublicKeyInfo.
+
+    This identifies a CA: unlike a certificate fingerprint, it survives renewal (RFC 7469).
+    """
     data = key.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
     return hashlib.sha256(data).hexdigest()
 
 
 def authority_hash(certificate: x509.Certificate | None) -> str:
-    """The :func:`key_hash` of an authority's certificate; empty for None."""
+    """Return the :func:`key_hash` of a CA certificate, or "" for None."""
     return "" if certificate is None else key_hash(certificate.public_key())
 
 
@@ -124,12 +117,12 @@ def private_bytes(key: ec.EllipticCurvePrivateKey, encoding: Encoding = Encoding
 
 def sign(key: PrivateKeyTypes, text: bytes) -> bytes:
     if not isinstance(key, ec.EllipticCurvePrivateKey):
-        raise CertificateError("cannot sign with the node's key", why="it is no ECDSA key")
+        raise CertificateError("cannot sign with the node's key", why="not an ECDSA key")
     return key.sign(text, ec.ECDSA(hashes.SHA256()))
 
 
 def has_signed(certificate: x509.Certificate, text: bytes, signature: bytes) -> bool:
-    """Whether :func:`sign` made *signature* of *text* with the key of *certificate*."""
+    """Return whether *signature* over *text* verifies with the certificate's ECDSA key."""
     key = certificate.public_key()
     if not isinstance(key, ec.EllipticCurvePublicKey):
         return False
@@ -163,35 +156,30 @@ def _names(certificate: x509.Certificate, *kinds: type[x509.GeneralName]) -> lis
 
 
 def holds_authority(certificate: x509.Certificate) -> bool:
-    """Whether it names the node that holds the authority's key."""
+    """Return whether the certificate marks its node as a holder of the CA key."""
     return AUTHORITY_URI in _names(certificate, x509.UniformResourceIdentifier)
 
 
 def node_name(certificate: x509.Certificate) -> str | None:
-    """The node id in the certificate's ``urn:novacron:node:`` name."""
+    """Return the node id from the certificate's ``urn:novacron:node:`` URI SAN, or None."""
     uris = _names(certificate, x509.UniformResourceIdentifier)
     ids = [uri.removeprefix(NODE_URI) for uri in uris if uri.startswith(NODE_URI)]
-    # Two node names in one certificate would let it be whichever suits.
+    # Two node ids would let the holder impersonate either node.
     return ids[0] if len(ids) == 1 else None
 
 
 def host_names(certificate: x509.Certificate) -> list[str]:
-    """DNS names and addresses in the certificate."""
+    """Return the certificate's DNS and IP subject alternative names."""
     return _names(certificate, x509.DNSName, x509.IPAddress)
 
 
 def check_dates(certificate: x509.Certificate, where: str, key: str, now: float) -> None:
-    """
-    Raises:
-      CertificateError: it has expired.
-      ClockSetBackError: it is not valid yet.
-    """
+    """Raise CertificateError if the certificate has expired, ClockSetBackError if not yet valid."""
     not_before, not_after = validity(certificate)
     if now < not_before:
         raise ClockSetBackError(
             f"cannot use {where}",
-            why=f"it is not valid before {documents.to_text(not_before)}, and this machine's clock "
-            f"says {documents.to_text(now)}",
+            why=f"the certificate is not valid before {documents.to_text(not_before)}, but the host time is {documents.to_text(now)}",
             remedy="set the clock (timedatectl), or replace the certificate if the clock is right; "
             "see the runbook clock-set-back",
             key=key,
@@ -199,10 +187,8 @@ def check_dates(certificate: x509.Certificate, where: str, key: str, now: float)
     if now >= not_after:
         raise CertificateError(
             f"cannot use {where}",
-            why=f"it expired at {documents.to_text(not_after)}, and this machine's clock says "
-            f"{documents.to_text(now)}",
-            remedy="have it renewed by whoever issued it, or set the clock (timedatectl) if that is "
-            "wrong; see the runbook expired-certificate",
+            why=f"the certificate expired at {documents.to_text(not_after)}; the host time is {documents.to_text(now)}",
+            remedy="ask the issuer to renew the certificate, or set the clock (timedatectl) if it is wrong; see the runbook expired-certificate",
             key=key,
         )
 
@@ -210,7 +196,7 @@ def check_dates(certificate: x509.Certificate, where: str, key: str, now: float)
 def check_key(
     certificate: x509.Certificate, private_key: PrivateKeyTypes, where: str, key: str
 ) -> None:
-    """Raises CertificateError if *private_key* is not the one the certificate was issued for."""
+    """Raise CertificateError if *private_key* does not match the certificate."""
     if key_hash(private_key.public_key()) != key_hash(certificate.public_key()):
         raise CertificateError(
             f"cannot use {where}",
@@ -221,11 +207,9 @@ def check_key(
 
 
 def check_purposes(chain: Sequence[x509.Certificate], where: str, key: str) -> None:
-    """Hold the certificate, and the intermediate ones behind it, against what TLS asks of a node, which
-    calls others and is called. The peers would refuse it at every handshake, and say little.
+    """Raise CertificateError unless the whole chain permits both serverAuth and clientAuth.
 
-    Raises:
-      CertificateError: it is not for both.
+    Otherwise peers would fail every handshake with an unhelpful error.
     """
     usages = {
         "serverAuth": x509.oid.ExtendedKeyUsageOID.SERVER_AUTH,
@@ -235,42 +219,41 @@ def check_purposes(chain: Sequence[x509.Certificate], where: str, key: str) -> N
         try:
             allowed = certificate.extensions.get_extension_for_class(x509.ExtendedKeyUsage).value
         except x509.ExtensionNotFound:
-            continue  # for everything
+            continue  # unrestricted
         missing = [name for name, usage in usages.items() if usage not in allowed]
         if missing:
-            whose = "it" if certificate is chain[0] else "an intermediate certificate in it"
+            whose = "the certificate" if certificate is chain[0] else "an intermediate certificate"
             raise CertificateError(
                 f"cannot use {where}",
-                why=f"{whose} has an extended key usage without {' and '.join(missing)}, and a node "
-                "both calls others and is called",
-                remedy="have one issued with the extended key usages serverAuth and clientAuth",
+                why=f"{whose} lacks the extended key usage {' and '.join(missing)}; a node is both a TLS client and a server",
+                remedy="request a certificate with the extended key usages serverAuth and clientAuth",
                 key=key,
             )
 
 
 def check_name(certificate: x509.Certificate, node_id: str, where: str, key: str) -> None:
-    """Raises CertificateError if it names another node, or none."""
+    """Raise CertificateError unless the certificate was issued to *node_id*."""
     name = node_name(certificate)
     if name and not node_id:
         raise CertificateError(
             f"cannot use {where}",
-            why=f"it names node {name}, and this node would make an id of its own at its first boot",
+            why=f"the certificate is for node {name}, but this node would generate its own id at first boot",
             remedy=f"set system.node_id to {name}",
             key="system.node_id",
         )
     if name != node_id:
         raise CertificateError(
             f"cannot use {where}",
-            why=f"it names node {name}, and this is node {node_id}"
+            why=f"the certificate is for node {name}, but this is node {node_id}"
             if name
-            else f"it has no name {NODE_URI}<id>",
-            remedy=f"have one issued with the URI name {NODE_URI}{node_id}",
+            else f"the certificate has no URI SAN {NODE_URI}<id>",
+            remedy=f"request a certificate with the URI SAN {NODE_URI}{node_id}",
             key=key,
         )
 
 
 def authority_name(certificate: x509.Certificate) -> str:
-    """The authority's name for people: the cluster's name, or the id of the node that made it."""
+    """Return the CA's display name: the cluster name, or the id of the node that created it."""
     names = certificate.subject.get_attributes_for_oid(x509.NameOID.COMMON_NAME)
     text = names[0].value if names else ""
     return (text if isinstance(text, str) else "").removeprefix(AUTHORITY_NAME)
@@ -290,7 +273,7 @@ def issued_by(
     intermediates: Sequence[x509.Certificate],
     now: float,
 ) -> bool:
-    """Whether a chain of valid signatures leads from *certificate* to one of *roots*."""
+    """Return whether *certificate* has a valid chain to one of *roots*."""
     return issuer_of(certificate, roots, intermediates, now) is not None
 
 
@@ -300,8 +283,7 @@ def issuer_of(
     intermediates: Sequence[x509.Certificate],
     now: float,
 ) -> x509.Certificate | None:
-    """The issuer of *certificate*, if a chain of valid signatures leads from there to one of
-    *roots*; None where none does."""
+    """Return the direct issuer of *certificate* if it chains to one of *roots*, else None."""
     current, issuer = certificate, None
     for _ in range(_LONGEST_CHAIN):
         for candidate in (*roots, *intermediates):
@@ -325,8 +307,10 @@ def issuer_of(
 
 
 def is_handover(certificate: x509.Certificate) -> bool:
-    """Whether it has the form of one authority's key certified by the one before it: both have the
-    same name (RFC 5280 calls it self-issued, RFC 4210 "new with old")."""
+    """Return whether this is a self-issued CA certificate, as used to cross-sign a new CA key.
+
+    RFC 4210 calls such a handover certificate "new with old".
+    """
     return certificate.subject == certificate.issuer and is_authority(certificate)
 
 
@@ -337,12 +321,11 @@ def check_chain(
     key: str,
     now: float,
 ) -> None:
-    """Raises CertificateError if no signature leads from ``chain[0]`` to one of *roots*."""
+    """Raise CertificateError unless ``chain[0]`` chains to one of *roots*."""
     if not issued_by(chain[0], roots, chain[1:], now):
         raise CertificateError(
             f"cannot use {where}",
-            why="it was not signed by the certificate authority this node trusts",
-            remedy="use certificate and authority that belong together, with every intermediate "
-            "certificate in the certificate file",
+            why="the certificate is not signed by a trusted CA",
+            remedy="use a matching certificate and CA, and include all intermediate certificates in the certificate file",
             key=key,
         )
