@@ -1,4 +1,4 @@
-"""AMST as a whole: the engine, the listener, the links and the transfers of a node."""
+"""The AMST service: a node's engine, data listener, links and transfers."""
 
 from __future__ import annotations
 
@@ -31,8 +31,11 @@ if TYPE_CHECKING:
 
 
 class Amst:
-    """Call :meth:`open_engine`, then :meth:`open`; end with :meth:`aclose`, also after a failure. With
-    *fallback*, the reason why version 3 cannot run, it speaks only version 1."""
+    """Owns a node's AMST engine, data listener, links and transfers.
+
+    Call :meth:`open_engine`, then :meth:`open`, and always :meth:`aclose`. *fallback* is the reason
+    why protocol v3 is unavailable, if it is.
+    """
 
     def __init__(
         self,
@@ -85,7 +88,7 @@ class Amst:
             self._v1_connections.node_limit.change(bytes_per_second)
 
     async def open_engine(self, nursery: trio.Nursery, threads: int) -> None:
-        """Raises NativeError: the extension or libcrypto cannot be used."""
+        """Start the C engine unless only v1 is used; raise NativeError if it is unusable."""
         if not self._v1_only:
             self._engine = await NativeEngine.open(
                 nursery,
@@ -93,7 +96,7 @@ class Amst:
                 limit_bps=self._limit_bps,
                 encode_cpu=self._dwcp.hde.cpu,
             )
-            # Beside the rest: drivers can take long, and links that come meanwhile use TCP.
+            # In the background: drivers can be slow, and links use TCP in the meantime.
             nursery.start_soon(self._rdma.run)
 
     async def open(
@@ -106,7 +109,7 @@ class Amst:
         again: int,
         reserve_bytes: int,
     ) -> None:
-        """Raises what :func:`~novacron.dwcp.amst.links.listener.open_data_listener` does."""
+        """Open the data listener and start serving links and transfers."""
         listener = self._listener = await open_data_listener(
             address, self._settings.port, again=again
         )
@@ -143,17 +146,17 @@ class Amst:
         return (V3,) if self._settings.protocol == "v3" else (V3, V1)
 
     def _codecs(self) -> tuple[str, ...]:
-        """What this node can decode, whatever it sends."""
+        """Return the codecs that this node can decode."""
         return ("raw",) if self._engine is None else (*hde.available(), "delta")
 
     async def _v1(self) -> V1Connections:
-        """Made when the first link of version 1 is: a node that has none does without its code."""
+        """Return the v1 connection registry, importing its module on first use."""
         if self._v1_connections is None:
             module = await trio.to_thread.run_sync(
                 import_module, "novacron.dwcp.amst.links.v1.connections"
             )
             assert self._nursery is not None
-            # Another link may have made them during the import.
+            # Another task may have created it during the import.
             self._v1_connections = self._v1_connections or module.V1Connections(
                 self._security.certificates, self._nursery, self._limit_bps
             )
@@ -167,7 +170,7 @@ class Amst:
         await (await self._v1()).accept(connection, address)
 
     def _find_native(self, link_id: bytes) -> NativeLink | None:
-        """The link that a new connection of version 3 asks for."""
+        """Return the open v3 link with this id, or None."""
         link = self.links.find(link_id)
         return link if isinstance(link, NativeLink) else None
 
@@ -200,7 +203,7 @@ class Amst:
         wanted = self._settings.encryption
         if wanted == "off" and version == V1:
             return {"wanted": wanted, "got": "on", "why": "protocol version 1 is TLS"}
-        why = "with nodes that have it off as well" if wanted == "off" else ""
+        why = "off only with peers that also disable encryption" if wanted == "off" else ""
         return {"wanted": wanted, "got": wanted, "why": why}
 
     def statistics(self) -> dict[str, Any]:

@@ -1,9 +1,7 @@
-"""The frames of AMST in Python: what protocol v1 sends, and what the acceptor of a data connection
-reads before the C engine gets it.
+"""Encodes and decodes AMST frames in Python, for protocol v1 and the data listener. No I/O.
 
-Bytes in, records out; no I/O, no extension. ``docs/reference/amst-protocol.md`` is the
-specification, ``native/src/nc_frame.c`` the twin of this file, with the same checks in the same
-order and the same reasons; ``tests/vectors/amst/`` holds both to the same bytes.
+``docs/reference/amst-protocol.md`` is the specification. ``native/src/nc_frame.c`` does the same
+checks in the same order with the same reasons; ``tests/vectors/amst/`` tests both.
 """
 
 from __future__ import annotations
@@ -26,16 +24,16 @@ VERSION: Final = 3
 HEADER_BYTES: Final = 64
 CHECKSUM_BYTES: Final = 4
 DELTA: Final = 1
-"""Bit of a DATA frame's flags: coded against the base that it names."""
+"""DATA frame flag: the payload is a delta against the named base."""
 DELTA_BYTES: Final = 8
-"""Before a delta stream: CRC-32 of the base's chunk, and the stream's size before the codec."""
+"""The delta prefix: CRC-32 of the base chunk and the uncompressed delta size."""
 CODECS: Final = 3
 """Raw, lz4 and zstd."""
 TAG_BYTES: Final = 16
 MIN_CHUNK_BYTES: Final = 64 * 1024
 MAX_CHUNK_BYTES: Final = 4 * 1024 * 1024
 MAX_CONTROL_BYTES: Final = 4096
-"""Payload of every frame that carries no content."""
+"""The maximum payload of a control frame."""
 LINK_ID_BYTES: Final = 16
 HELLO_RANDOM_BYTES: Final = 16
 HELLO_PAYLOAD_BYTES: Final = LINK_ID_BYTES + HELLO_RANDOM_BYTES
@@ -46,10 +44,10 @@ MAX_ACKS: Final = 127
 MAX_ERRNO: Final = 4095
 EPOCH_FRAMES: Final = 1 << 16
 EPOCH_BYTES: Final = 64 << 30
-"""A new key after so many frames, or bytes, in one direction of a stream."""
+"""Each direction of a stream is rekeyed after this many frames or bytes."""
 
 END_OF_FILES: Final = 2**63 - 1
-"""No file can be longer: offsets are signed on every system."""
+"""File offsets are signed 64-bit integers."""
 
 _HEADER = Struct("!IBBBBIIQIIQIII8s")
 _ACK = Struct("!B3sII4sQQ")
@@ -62,9 +60,9 @@ _NO_RESERVED_3: Final = bytes(3)
 
 class FrameType(enum.IntEnum):
     HELLO = 1
-    """The initiator's first on a connection."""
+    """The initiator's first frame on a connection."""
     HELLO_ACK = 2
-    """The acceptor's answer."""
+    """The acceptor's response."""
     DATA = 3
     """A chunk of an object, at its offset."""
     ZERO = 4
@@ -72,7 +70,7 @@ class FrameType(enum.IntEnum):
     ACK = 5
     """1 to 127 acknowledgements."""
     SEGMENT = 6
-    """A piece of a byte stream, at its place."""
+    """A segment of a byte stream, at its offset."""
     END = 7
     """The end of a byte stream, at its length."""
     BYE = 8
@@ -83,21 +81,20 @@ class AckKind(enum.IntEnum):
     CHUNK = 1
     """The chunk at the offset is written; the value is its size in bytes."""
     ZERO = 2
-    """The zero run at the offset is noted; the value is its size in bytes."""
+    """The zero run at the offset is recorded; the value is its size in bytes."""
     SEGMENT = 3
     """The segment at the offset arrived; the value is its size in bytes, or 0: it is the END."""
     READ = 4
-    """Everything of the byte stream before the offset left the receiver."""
+    """The receiver has delivered the byte stream up to the offset."""
     REFUSED = 5
-    """The object failed at the receiver; the value is an :class:`ErrorNumber`, the offset an errno of
-    Linux or 0."""
+    """The object failed at the receiver; the value is an :class:`ErrorNumber`, the offset a Linux
+    errno or 0."""
     BASE = 6
-    """The chunk at the offset is a delta against a base that is not here, and was not taken; the value
-    is its size in bytes."""
+    """The delta at the offset was rejected for a missing base; the value is its size in bytes."""
 
 
 class ErrorNumber(enum.IntEnum):
-    """Why a receiver refused an object. A number that is not here is read as SYSTEM."""
+    """Why a receiver refused an object; unknown numbers map to SYSTEM."""
 
     SYSTEM = 1
     MEMORY = 2
@@ -117,25 +114,25 @@ class ErrorNumber(enum.IntEnum):
 
 
 class FrameError(DwcpError, RemoteProtocolError):
-    """What came is no frame, or one that the protocol forbids. End the connection."""
+    """A received frame is malformed or not allowed; close the connection."""
 
     code: ClassVar[str] = "dwcp.frame"
 
 
 class ChecksumError(DwcpError, RemoteProtocolError):
-    """Content that came is not what was sent. End the connection and have it sent again."""
+    """Received content is corrupt; close the connection so that it is resent."""
 
     code: ClassVar[str] = "dwcp.checksum"
 
 
 class FrameMisuseError(DwcpError, LocalProtocolError):
-    """The caller wanted to send what the other side would refuse. Nothing was made."""
+    """The caller tried to encode an invalid frame."""
 
     code: ClassVar[str] = "dwcp.frame_misuse"
 
 
 class Frame(Record):
-    """A header, its fields in the order of the wire. Sizes and offsets are bytes."""
+    """A frame header, with fields in wire order; sizes and offsets are in bytes."""
 
     type: int
     flags: int = 0
@@ -147,9 +144,9 @@ class Frame(Record):
     generation: int = 0
     offset: int = 0
     raw_size: int = 0
-    """Content before the codec, of DATA and SEGMENT; 0 in all others."""
+    """The uncompressed content size of DATA and SEGMENT frames; otherwise 0."""
     wire_size: int = 0
-    """What follows the header, the content's checksum included, the tag not."""
+    """The payload size, including the checksum but not the authentication tag."""
     base: int = 0
 
 
@@ -165,11 +162,7 @@ class Ack(Record):
 
 
 def write_header(frame: Frame, seed: int, max_chunk: int = MAX_CHUNK_BYTES) -> bytes:
-    """The 64 bytes of *frame*; *seed* begins the checksum and belongs to the link.
-
-    Raises:
-      FrameMisuseError: the other side would refuse it.
-    """
+    """Encode a 64-byte header with the link's checksum *seed*, or raise FrameMisuseError."""
     if fault := _fault(frame, max_chunk):
         raise FrameMisuseError("cannot send a frame", why=fault)
     try:
@@ -180,21 +173,20 @@ def write_header(frame: Frame, seed: int, max_chunk: int = MAX_CHUNK_BYTES) -> b
 
 
 def read_header(data: Data, seed: int | None, max_chunk: int = MAX_CHUNK_BYTES) -> Frame:
-    """The frame of a header, checked as far as that goes without its payload.
+    """Decode and validate a 64-byte frame header.
 
     Args:
-      data: Exactly 64 bytes.
-      seed: What the link's checksums begin with; None where the link is not known yet.
-      max_chunk: Bytes of content agreed on.
+      seed: The link's checksum seed; None skips the checksum while the link is unknown.
+      max_chunk: The negotiated maximum chunk size in bytes.
 
     Raises:
-      FrameError: it is none, or not of this link.
+      FrameError: the header is invalid or belongs to another link.
     """
     header = bytes(data)
     if len(header) != HEADER_BYTES:
         raise _refused(f"a header of {len(header)} bytes")
     magic, version, *fields, reserved = _HEADER.unpack_from(header)
-    # Magic and version come before the checksum: another version may keep it elsewhere.
+    # Check magic and version first: another version may put the checksum elsewhere.
     if magic != MAGIC:
         raise _refused(f"not a frame: it begins with {magic:08x}")
     if version != VERSION:
@@ -213,11 +205,11 @@ def read_header(data: Data, seed: int | None, max_chunk: int = MAX_CHUNK_BYTES) 
 
 
 def _refused(why: str) -> FrameError:
-    return FrameError("the peer sent what is no frame of this link", why=why)
+    return FrameError("the peer sent an invalid frame", why=why)
 
 
 def _fault(frame: Frame, max_chunk: int) -> str:
-    """What is wrong with *frame*; empty where nothing is."""
+    """Return why a frame header is invalid, or "" if it is valid."""
     data = frame.type == FrameType.DATA
     if frame.flags & ~DELTA or (frame.flags and not data):
         return "unknown flags"
@@ -291,16 +283,16 @@ def _fault_of_control(frame: Frame, wire_sizes: range) -> str:
 
 
 def content_checksum(content: Data) -> bytes:
-    """The four bytes that follow the content of a DATA or SEGMENT frame."""
+    """Return the CRC-32 trailer of a DATA or SEGMENT frame's content."""
     return _U32.pack(crc32(content))
 
 
 def check_content(payload: Data) -> memoryview:
-    """The content of a DATA or SEGMENT frame's payload, without a copy.
+    """Verify a DATA or SEGMENT payload and return its content without copying.
 
     Raises:
-      FrameError: it is too short to hold a checksum.
-      ChecksumError: the checksum does not hold.
+      FrameError: the payload is too short to hold a checksum.
+      ChecksumError: the checksum does not match.
     """
     view = memoryview(payload).cast("B")
     if len(view) <= CHECKSUM_BYTES:
@@ -310,29 +302,21 @@ def check_content(payload: Data) -> memoryview:
     found = crc32(content)
     if found != expected:
         raise ChecksumError(
-            "content was damaged on the way",
+            "content was corrupted in transit",
             why=f"the checksum of {len(content)} bytes is {found:08x}, not {expected:08x}",
         )
     return content
 
 
 def write_zero_run(size: int) -> bytes:
-    """The payload of a ZERO frame for *size* bytes.
-
-    Raises:
-      FrameMisuseError: no file can hold that many, or there are none.
-    """
+    """Encode a ZERO frame's payload; raise FrameMisuseError if *size* is out of range."""
     if not 0 < size <= END_OF_FILES:
-        raise FrameMisuseError("cannot send a zero run", why=f"it has {size} bytes")
+        raise FrameMisuseError("cannot send a zero run", why=f"invalid size of {size} bytes")
     return _U64.pack(size)
 
 
 def read_zero_run(frame: Frame, payload: Data) -> int:
-    """The number of zero bytes at the offset of a ZERO frame.
-
-    Raises:
-      FrameError: none, or more than a file can hold.
-    """
+    """Decode the length of a ZERO frame's run; raise FrameError if it is out of range."""
     data = bytes(payload)
     if len(data) != ZERO_PAYLOAD_BYTES:
         raise _refused(f"a zero run of {len(data)} bytes of payload")
@@ -343,13 +327,9 @@ def read_zero_run(frame: Frame, payload: Data) -> int:
 
 
 def write_acks(acks: Sequence[Ack]) -> bytes:
-    """The payload of an ACK frame.
-
-    Raises:
-      FrameMisuseError: there are none or more than 127, or the other side would refuse one.
-    """
+    """Encode 1 to 127 acknowledgements as an ACK payload, or raise FrameMisuseError."""
     if not 1 <= len(acks) <= MAX_ACKS:
-        raise FrameMisuseError("cannot send acknowledgements", why=f"there are {len(acks)}")
+        raise FrameMisuseError("cannot send acknowledgements", why=f"invalid count {len(acks)}")
     parts = []
     for ack in acks:
         if fault := _fault_of_ack(ack):
@@ -372,11 +352,7 @@ def write_acks(acks: Sequence[Ack]) -> bytes:
 
 
 def read_acks(payload: Data) -> list[Ack]:
-    """The acknowledgements of an ACK frame's payload.
-
-    Raises:
-      FrameError: one of them, or their number, is not what the protocol allows.
-    """
+    """Decode the acknowledgements in an ACK payload; raise FrameError if invalid."""
     data = bytes(payload)
     if len(data) % ACK_BYTES or not 1 <= len(data) // ACK_BYTES <= MAX_ACKS:
         raise _refused(f"acknowledgements of {len(data)} bytes")
@@ -419,16 +395,10 @@ def _fault_of_ack(ack: Ack) -> str:
 
 
 def read_hello(hello: Data) -> tuple[bytes, int]:
-    """The ids of the link and of the stream that a new connection claims to be.
+    """Return the link id and stream id that a HELLO claims; raise FrameError if invalid.
 
-    The tag and the header's checksum are not checked: that takes the link's keys, so the engine
-    does it when it is given the connection.
-
-    Args:
-      hello: A HELLO from its first byte on, at least the 96 bytes before its tag.
-
-    Raises:
-      FrameError: it is no HELLO.
+    *hello* needs at least the 96 bytes before the tag. The tag and header checksum require the
+    link's keys, so the engine verifies them later.
     """
     data = bytes(hello)
     if len(data) < HEADER_BYTES + HELLO_PAYLOAD_BYTES:

@@ -1,8 +1,8 @@
 """One attempt to send all files of a transfer, over one link.
 
-A producer walks the sources and offers entries, at most :data:`WINDOW` of them unfinished. Each wanted
-file has a task that sends it, and sent files are committed in batches. So small files cost no round
-trip each, and a million of them no more memory than a hundred.
+A producer walks the sources and offers entries, at most :data:`WINDOW_ENTRIES` unfinished. Each
+requested file has a sending task, and files are committed in batches, so small files need no round
+trip each and memory use does not grow with their number.
 """
 
 from __future__ import annotations
@@ -51,22 +51,19 @@ from novacron.dwcp.tree import ROOT_BYTES
 from novacron.errors import NovaCronError
 
 WINDOW: Final = 128
-"""Entries that are offered and not finished. With 100 ms to the other node and back, and three
-round trips for a file, that is 400 files a second."""
+"""Offered but unfinished entries: 400 files a second at 100 ms RTT and three RTTs per file."""
 
 LARGE_BYTES: Final = 16 << 20
 
 _LARGE_WEIGHT: Final = WINDOW // 4
-"""So that at most four large files are sent at once: enough to fill gaps between them, few enough
-to finish some before others begin."""
+"""Allows four large files at once: enough to fill gaps, few enough that some finish early."""
 
 MAX_RESTARTS: Final = 5
-"""Times that a file is sent anew because it keeps changing."""
+"""How often a file that keeps changing is restarted."""
 _COUNT_AT_ONCE: Final = 2048
 _COMMITS: Final = 4
-"""Batches that are committed at once. Meanwhile files gather for the next."""
 _COMMIT_ALONE_BYTES: Final = 64 << 20
-"""A larger file is committed alone, since the others would wait for its sync."""
+"""Larger files are committed alone, so that others do not wait for their sync."""
 
 
 @asynccontextmanager
@@ -83,7 +80,7 @@ async def open_sources(transfer: Transfer) -> AsyncIterator[Sources]:
 
 
 class _Commit:
-    """A sent file that waits for the receiver to verify it and give it its name."""
+    """A sent file that awaits verification and its final rename at the receiver."""
 
     def __init__(self, entry: SourceEntry, root: bytes) -> None:
         self.entry = entry
@@ -110,8 +107,7 @@ class Attempt:
         self._scope = trio.CancelScope()
 
     async def run(self) -> None:
-        """Raises ObjectRefusedError if some files were not sent, another NovaCronError if the whole
-        attempt failed."""
+        """Send all files; raise ObjectRefusedError if only some fail, else NovaCronError."""
         self._transfer.errors.clear()
         with self._scope:
             async with trio.open_nursery() as outer:
@@ -140,9 +136,9 @@ class Attempt:
 
     def _fail(self, exc: NovaCronError) -> None:
         if isinstance(exc, TransferUnknownError):
-            # The receiver was restarted; the next attempt tells it of the transfer again.
-            exc = LinkLostError("the receiver has forgotten the transfer", why=str(exc))
-        # Keep the first failure, of which later ones are echoes, unless one of those is permanent.
+            # The receiver restarted; the next attempt announces the transfer again.
+            exc = LinkLostError("the receiver no longer knows the transfer", why=str(exc))
+        # Keep the first failure, as later ones follow from it, unless a later one is permanent.
         if self._failure is None or (self._failure.retryable and not exc.retryable):
             self._failure = exc
         self._scope.cancel()
@@ -153,7 +149,7 @@ class Attempt:
     # Offering --------------------------------------------------------------------------------
 
     async def _count(self) -> None:
-        """Find the totals in a second walk, since the first waits for the link."""
+        """Count files and bytes in a separate walk, since the sending walk waits for the link."""
         async with open_sources(self._transfer) as sources:
             files = size = 0
             walk, more = sources.entries(), True
@@ -184,7 +180,7 @@ class Attempt:
                     error = SourceInvalidError(
                         f"cannot send {entry.path!r}",
                         why=fault,
-                        remedy="shorten it to what it holds (truncate --size)",
+                        remedy="shrink the file to the size of its data with truncate --size",
                     )
                     self._give_up(entry, error)
                     continue
@@ -197,31 +193,33 @@ class Attempt:
         self._counters.files_skipped = self._sources.skipped_total
         self._transfer.skipped = self._sources.skipped[:MAX_ERRORS]
         for path, why in self._sources.skipped:
-            self._transfer.log.info("not sent: %s: %s", path, why)
+            self._transfer.log.info("skipped %s: %s", path, why)
 
     async def _offer(self, entries: list[SourceEntry]) -> list[tuple[SourceEntry, int, EntryState]]:
-        """Returns each entry with its number on the link and the receiver's answer. Entries that are
-        done or refused are counted here."""
+        """Offer entries to the receiver; return each with its object number and state.
+
+        Entries that are already done or refused are counted here.
+        """
         transfer = self._transfer
         for entry in entries:
-            if entry.position >= self._offered_files:  # otherwise it is offered anew
+            if entry.position >= self._offered_files:  # not a repeated offer
                 self._offered_files = entry.position + 1
                 self._offered_bytes += entry.size
         message = Entries(
             transfer.id,
-            # A few files are all offered before the count is done.
+            # A small transfer may be fully offered before counting ends.
             max(self._counters.files_total, self._offered_files),
             max(self._counters.bytes_total, self._offered_bytes),
             [self._offer_of(entry) for entry in entries],
         )
-        size = sum(entry.size for entry in entries)  # the receiver reads back some of what it has
+        size = sum(entry.size for entry in entries)  # the receiver may verify existing data
         answer = await transfer.client.ask(message, EntriesTaken, disk_bytes=size)
         states = {state.entry: state for state in answer.entries}
         found = []
         for entry, offer in zip(entries, message.entries, strict=True):
             state = states.get(entry.position)
             if state is None:
-                raise MessageError("the receiver did not answer for an entry")
+                raise MessageError("the receiver's response omits an offered entry")
             if state.state == "done":
                 self._counters.count_file(entry.size)
             elif state.state == "refused":
@@ -247,7 +245,7 @@ class Attempt:
         )
 
     def _give_up(self, entry: SourceEntry, exc: NovaCronError) -> None:
-        """Count *entry* as failed. Raises *exc* if the other files would fail for the same reason."""
+        """Count *entry* as failed; re-raise *exc* if it would affect the other files too."""
         if not self._failed_files:
             self._first_remedy = remedy_of(exc)
         self._failed_files += 1
@@ -269,8 +267,8 @@ class Attempt:
                     if not restarts:
                         raise
                 restarts -= 1
-                self._transfer.log.info("%s begins again: it changed", entry.path)
-                # In a walk of its own, since the first may still be running.
+                self._transfer.log.info("restarting %s: the file changed", entry.path)
+                # Use a separate walk, since the first may still be running.
                 async with open_sources(self._transfer) as sources:
                     entry = await trio.to_thread.run_sync(sources.refresh, entry)
                 [(_, number, state)] = await self._offer([entry])
@@ -294,7 +292,7 @@ class Attempt:
             try:
                 root = await outgoing.send(number, state)
             except ObjectRefusedError:
-                # The link tells only that the object was refused; the answer to a commit tells why.
+                # The link only reports the refusal; the commit response has the reason.
                 await self._commit(entry, bytes(ROOT_BYTES))
                 raise
         await self._commit(entry, root)
@@ -307,7 +305,7 @@ class Attempt:
     # Committing ------------------------------------------------------------------------------
 
     async def _commit(self, entry: SourceEntry, root: bytes) -> None:
-        """Raises the error that kept the receiver from committing the file."""
+        """Have the receiver verify and commit a file; raise its error on failure."""
         commit = _Commit(entry, root)
         if entry.size >= _COMMIT_ALONE_BYTES:
             await self._request_commit([commit])
@@ -319,7 +317,7 @@ class Attempt:
 
     async def _commit_batches(self) -> None:
         while True:
-            async with self._collecting:  # so that files which end together share a request
+            async with self._collecting:  # so that files finishing together share a request
                 batch = [await self._queued.receive()]
                 with contextlib.suppress(trio.WouldBlock):
                     while len(batch) < MAX_ENTRIES:
@@ -335,7 +333,7 @@ class Attempt:
         troubles = {found.entry: found.trouble for found in answer.objects}
         for commit in batch:
             if commit.entry.position not in troubles:
-                raise MessageError("the receiver did not answer for an entry")
+                raise MessageError("the receiver's commit response omits an entry")
             commit.trouble = troubles[commit.entry.position]
             commit.done.set()
 

@@ -1,7 +1,7 @@
 """Compresses the messages of the transfer protocol with a dictionary that both nodes have.
 
-No request waits for the agreement on one: the first messages to a peer go uncompressed while it is
-asked. The agreement lasts as long as the session.
+Negotiation never delays a request: messages go uncompressed until it completes. The result lasts
+for the session.
 """
 
 import itertools
@@ -35,20 +35,20 @@ DICTIONARIES: Final = "amst.dictionaries"
 MAX_HELD: Final = 64
 KEPT_MESSAGES: Final = 1024
 KEPT_BYTES: Final = 16 * 1024
-"""The longest message that is kept. A longer one is nearly all checksums."""
+"""Longer messages are mostly checksums and useless as training samples."""
 _TIMEOUT: Final = 30.0
 _ASK_AGAIN: Final = 60.0
 _QUEUED: Final = 64
-"""Sessions to be asked and messages to be kept that wait; past it they are left out."""
+"""Queue size for pending negotiations and training samples; overflow is dropped."""
 
 MESSAGE_BYTES: Final = Counter(
     "novacron_dwcp_message_bytes_total",
-    "Bytes of requests about transfers and of their answers, before encoding.",
+    "Bytes of transfer requests and responses, before compression.",
     ("direction",),
 )
 SAVED_BYTES: Final = Counter(
     "novacron_dwcp_message_saved_bytes_total",
-    "Bytes of those that the dictionary saved.",
+    "Bytes of transfer requests and responses saved by dictionary compression.",
     ("direction",),
 )
 
@@ -59,19 +59,19 @@ class Held(Checked):
 
 
 class DictionariesAsk(Checked):
-    """The dictionaries that the asking node holds."""
+    """The dictionaries that the requesting node has."""
 
     held: Annotated[list[Held], list_of(nested(Held), MAX_HELD)]
 
 
 class DictionariesAnswer(Checked):
-    """``dictionary``: the one both use from now on; 0: none."""
+    """The id of the dictionary that both nodes will use; 0 for none."""
 
     dictionary: Annotated[int, integer(0, 0xFFFF)]
 
 
 class Bodies:
-    """Loads *codec* when it meets the first peer. Keeps messages for training in *keep*, if given."""
+    """Compresses transfer messages, and saves training samples in *sample_dir* if given."""
 
     def __init__(self, codec: MessageCodec | None = None, keep: Path | None = None) -> None:
         self.codec = codec if codec is not None else MessageCodec()
@@ -82,16 +82,16 @@ class Bodies:
         self._loading = trio.Lock()
 
     async def run(self) -> None:
-        """Ask peers which dictionaries they hold, and keep messages, until cancelled."""
+        """Negotiate dictionaries with peers and save training samples, until cancelled."""
         if self.codec.retrained is not None:
-            # A damaged dictionary belongs in the log of the boot, not in that of some transfer.
+            # Report a corrupt dictionary at boot rather than during a transfer.
             await self._load()
         async with trio.open_nursery() as nursery:
             async for item in self._receive:
                 if isinstance(item, bytes):
                     await self._write(item)
                 else:
-                    # One that is slow to answer holds up no other; there are as many as sessions.
+                    # One task per session, so that a slow peer delays no other.
                     nursery.start_soon(self._ask, item)
 
     async def _load(self) -> None:
@@ -101,7 +101,7 @@ class Bodies:
                 for fault in self.codec.faults:
                     logger.warning("%s", fault)
 
-    # Agreeing --------------------------------------------------------------------------------
+    # Negotiation -----------------------------------------------------------------------------
 
     async def _ask(self, session: PeerSession) -> None:
         await self._load()
@@ -112,10 +112,10 @@ class Bodies:
             body = await session.request(DICTIONARIES, pack(DictionariesAsk(held)), within=_TIMEOUT)
             chosen = unpack(DictionariesAnswer, body).dictionary
             if chosen and chosen not in {one.id for one in held}:
-                raise MessageError("a peer chose a dictionary that this node does not hold")
+                raise MessageError("the peer chose an unknown compression dictionary")
         except (NetworkError, MessageError) as exc:
-            # An older node has no such request, and one whose DWCP is not up has none yet.
-            logger.debug("no dictionary was agreed on: %s", exc, extra={"peer": session.node_id})
+            # The peer may be an older release, or its DWCP may not be up yet.
+            logger.debug("dictionary negotiation failed: %s", exc, extra={"peer": session.node_id})
             await trio.sleep(_ASK_AGAIN)
             if not session.ended.is_set() and self._agreed.get(session) == 0:
                 del self._agreed[session]
@@ -123,7 +123,7 @@ class Bodies:
         self._agreed[session] = chosen
 
     async def take_ask(self, session: PeerSession, body: bytes) -> bytes:
-        """The handler of :data:`DICTIONARIES`."""
+        """Handle a :data:`DICTIONARIES` request by choosing a dictionary that both nodes have."""
         asked = unpack(DictionariesAsk, body)
         await self._load()
         held = {one.id: one.digest for one in asked.held}
@@ -133,7 +133,7 @@ class Bodies:
     # Bodies ----------------------------------------------------------------------------------
 
     def encode(self, session: PeerSession, message: bytes) -> bytes:
-        """*message* as *session*'s peer can read it."""
+        """Compress *message* with the dictionary negotiated for *session*, if any."""
         agreed = self._agreed.get(session)
         if agreed is None:
             self._agreed[session] = 0
@@ -143,10 +143,9 @@ class Bodies:
         return body
 
     async def decode(self, body: bytes) -> bytes:
-        """Raises:
-        CodedMessageError: it is not what it says it is."""
+        """Decompress a message body; raise CodedMessageError if it is invalid."""
         if is_encoded(body) and not self.codec.loaded:
-            # Sessions outlive this component: it was restarted, and the peer goes on as agreed.
+            # This component restarted, but the session and its negotiated dictionary live on.
             await self._load()
         message = self.codec.decode(body)
         self._count("received", message, body)
@@ -163,14 +162,14 @@ class Bodies:
             self._send.send_nowait(item)
         except trio.WouldBlock:
             if not isinstance(item, bytes):
-                self._agreed.pop(item, None)  # with the next message, then
+                self._agreed.pop(item, None)  # retry with the next message
 
     async def _write(self, message: bytes) -> None:
         assert self._keep is not None
         try:
             await trio.to_thread.run_sync(_keep, self._keep, next(self._names), message)
         except OSError as exc:
-            logger.warning("messages are no longer kept: %s", exc.strerror)
+            logger.warning("stopped saving messages for dictionary training: %s", exc.strerror)
             self._keep = None
 
     def statistics(self) -> dict[str, Any]:
@@ -184,7 +183,7 @@ class Bodies:
 def _keep(directory: Path, number: int, message: bytes) -> None:
     make_directory(directory)
     path = directory / f"{number:04}.msg"
-    path.unlink(missing_ok=True)  # so that the mode holds whatever stood there
+    path.unlink(missing_ok=True)  # recreate the file so that mode 0600 applies
     with open(path, "xb", opener=_opener) as file:
         file.write(message)
 

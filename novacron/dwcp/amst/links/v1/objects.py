@@ -1,4 +1,4 @@
-"""Objects of protocol v1. What blocks on a disk runs in worker threads; the rest, in the loop."""
+"""Protocol v1 objects; blocking disk I/O runs in worker threads."""
 
 from __future__ import annotations
 
@@ -21,23 +21,22 @@ if TYPE_CHECKING:
     from novacron.dwcp.amst.links.v1.link import V1Link
 
 BLOCK_BYTES: Final = 4096
-"""Holes are kept in units of a page: file systems know no smaller ones that matter."""
+"""The granularity of holes in sparse files."""
 _ZERO_BLOCK: Final = bytes(BLOCK_BYTES)
 _ZEROS: Final = bytes(1 << 20)
 _ZERO_SLICE: Final = 64 << 20
-"""Zeros that are written in one go: a thread cannot be interrupted."""
+"""Zeros written per thread call, bounded because a thread cannot be cancelled."""
 
 
 class Piece(Record):
-    """What one frame carries of an object."""
+    """The part of an object that one frame carries."""
 
     first: int
     chunks: int
     size: int
-    """Bytes of content."""
     zeros: bool
     frame: bytearray
-    """Room for the header, the content and its checksum; empty for zeros."""
+    """Buffer for the header, content and checksum; empty for a zero run."""
 
 
 class V1Object(V1Transmission):
@@ -77,18 +76,18 @@ class V1Object(V1Transmission):
         return min(self.chunk_bytes, self.size - index * self.chunk_bytes)
 
     def span(self, first: int, count: int) -> int:
-        """Bytes of *count* chunks from *first* on."""
+        """Return the size in bytes of *count* chunks starting at *first*."""
         return min(count * self.chunk_bytes, self.size - first * self.chunk_bytes)
 
     def _note(self, first: int, count: int) -> int:
-        """These chunks are done; returns how many bytes of them were not before."""
+        """Mark a run of chunks as done; return the number of newly done bytes."""
         new = sum(self.span(*run) for run in runs.missing_runs(self._bits, first, count))
         self._done_chunks += runs.set_run(self._bits, first, count)
         self._done_bytes += new
         return new
 
     def _note_zero_leaves(self, first: int, count: int) -> None:
-        """Leaves of a run of zeros."""
+        """Record the checksums of a run of all-zero chunks."""
         last = first + count - 1
         self._leaves[first:last] = array("I", [zero_leaf(self.chunk_bytes)]) * (count - 1)
         self._leaves[last] = zero_leaf(self.chunk_size(last))
@@ -108,7 +107,7 @@ class SendingObject(V1Object):
         super().__init__(link, key, source.size, chunk_bytes, have, priority, limit_bps)
         self._source = source
         self._sparse = source.sparse and source.fd is not None
-        # One stream keeps everything in order: what was sent once is never sent again.
+        # A single ordered stream never needs retransmission.
         self._todo = runs.missing_runs(bytes(self._bits), 0, self._chunks)
         self._run: runs.Run = (0, 0)
         self._advance(0)
@@ -124,11 +123,11 @@ class SendingObject(V1Object):
 
     @property
     def next_size(self) -> int:
-        """Bytes of the chunk that comes next."""
+        """The size of the next chunk in bytes."""
         return self.chunk_size(self._run[0])
 
     async def next_piece(self) -> Piece | None:
-        """None: it cannot be read, and is finished."""
+        """Read the next chunk or zero run; on a read error, fail the object and return None."""
         first, count = self._run
         with self.used():
             try:
@@ -164,16 +163,16 @@ class SendingObject(V1Object):
         return Piece(first, 1, size, False, frame)
 
     def _hole(self, descriptor: int, offset: int, size: int, count: int) -> int:
-        """How many whole chunks of a hole begin at *offset*; *count* at most."""
+        """Return how many whole chunks at *offset* lie in a hole, at most *count*."""
         try:
             data = os.lseek(descriptor, offset, os.SEEK_DATA)
         except OSError as exc:
-            if exc.errno == errno.EINVAL:  # a file system that does not know
+            if exc.errno == errno.EINVAL:  # the file system does not support SEEK_DATA
                 self._sparse = False
                 return 0
             if exc.errno != errno.ENXIO:
                 raise
-            # Nothing but a hole up to the end; or the end is not where it was.
+            # Either a hole extends to the end, or the file was truncated.
             if os.fstat(descriptor).st_size < self.size:
                 raise EOFError from None
             return count
@@ -201,7 +200,7 @@ class ReceivingObject(V1Object):
         self._arriving: set[int] = set()
 
     def expects(self, offset: int, size: int) -> bool:
-        """Whether a chunk can be there, and of that size."""
+        """Return whether *offset* and *size* match a chunk of this object."""
         index, rest = divmod(offset, self.chunk_bytes)
         return not rest and index < self._chunks and size == self.chunk_size(index)
 
@@ -214,7 +213,7 @@ class ReceivingObject(V1Object):
         )
 
     def begin(self, offset: int) -> bool:
-        """Whether the chunk is neither here nor being written: a second copy is worth nothing."""
+        """Reserve the chunk at *offset* for writing; return False if it is a duplicate."""
         index = offset // self.chunk_bytes
         if runs.is_set(self._bits, index) or index in self._arriving:
             return False
@@ -222,11 +221,10 @@ class ReceivingObject(V1Object):
         return True
 
     async def store(self, offset: int, payload: bytearray) -> int:
-        """Write a chunk, of which ``payload`` is content and checksum; returns 0, or an errno, and
-        then the object is finished.
+        """Verify and write a chunk; return 0, or an errno after failing the object.
 
         Raises:
-          ChecksumError: the checksum does not hold. Nothing was written.
+          ChecksumError: the checksum at the end of *payload* does not match. Nothing was written.
         """
         index = offset // self.chunk_bytes
         try:
@@ -242,7 +240,7 @@ class ReceivingObject(V1Object):
         return 0
 
     async def store_zeros(self, offset: int, size: int) -> int:
-        """As :meth:`store`, of a run of zeros."""
+        """Store a run of zeros; return 0, or an errno after failing the object."""
         begin, end = offset, offset + size
         try:
             while not self._target.sparse and begin < end and not self.aborted:
@@ -290,9 +288,9 @@ class ReceivingObject(V1Object):
 
 
 def _solid(content: memoryview) -> list[tuple[int, int]]:
-    """The parts of *content* that are not blocks of zeros: begin, end."""
+    """Return the (begin, end) ranges of *content* that are not all-zero blocks."""
     size = len(content)
-    # A block of zeros begins with one: of random content, this leaves one block in 256 to look at.
+    # Test first bytes first: for random content, only one block in 256 needs a full comparison.
     starts = bytes(content[::BLOCK_BYTES])
     empty = [
         index

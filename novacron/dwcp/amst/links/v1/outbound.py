@@ -20,15 +20,14 @@ from novacron.record import Record
 Sending: TypeAlias = SendingObject | SendingPipe
 
 SEED: Final = 0
-"""Seed of the headers' checksums: TLS tells one link from another."""
+"""The header checksum seed; constant because TLS already separates links."""
 _SHORTEST_WAIT: Final = 0.0005
 _SLICE_BYTES: Final = 256 * 1024
-"""Given to TLS at once. Less costs calls; more, and a slow line that does move looks like one that
-does not: at 30 s, this is 8 KiB/s."""
+"""Bytes per TLS write. Larger writes make a slow link look stalled (here: below 8 KiB/s)."""
 
 
 class ByteStream(Protocol):
-    """What a link runs on; see :class:`novacron.network.tcp_tls.TlsStream`."""
+    """The stream under a v1 link; see :class:`novacron.network.tcp_tls.TlsStream`."""
 
     async def send_all(self, data: bytes) -> None: ...
     async def receive_some(self) -> bytes: ...
@@ -36,13 +35,13 @@ class ByteStream(Protocol):
 
 
 class _Flight(Record):
-    """Something sent and not yet acknowledged."""
+    """A frame that is sent but not yet acknowledged."""
 
     moving: Sending
     credit: int
-    """What it takes of the window."""
+    """The window bytes it consumes."""
     size: int
-    """Bytes, as the acknowledgement will say."""
+    """The size in bytes that its acknowledgement will carry."""
     piece: Piece | None
 
 
@@ -60,14 +59,14 @@ class NodeLimit:
         self.senders: WeakSet[Outbound] = WeakSet()
 
     def change(self, limit_bps: int) -> None:
-        # A new bucket: the debt for a chunk at a low limit must not outlast that limit.
+        # Use a new bucket, so that debt from a lower limit does not carry over.
         self.bucket = Bucket(limit_bps, trio.current_time())
         for sender in self.senders:
             sender.kick()
 
 
 class Outbound:
-    """The sending half of a link. Nothing here waits for a disk but :meth:`load`."""
+    """The sending half of a v1 link; only :meth:`prefetch_loop` waits for the disk."""
 
     def __init__(
         self, stream: ByteStream, max_chunk_bytes: int, window_bytes: int, node_limit: NodeLimit
@@ -77,9 +76,9 @@ class Outbound:
         self.moving: dict[Key, Sending] = {}
         self.in_flight_bytes = 0
         self.sending_since: float | None = None
-        """When the stream was given something that it has not taken yet."""
+        """When the pending stream write began."""
         self.progress_at = trio.current_time()
-        """When something was taken or acknowledged last."""
+        """When data was last written or acknowledged."""
         self.acks: deque[Ack] = deque()
         self.acks_taken = trio.lowlevel.ParkingLot()
         self.sent_bytes = 0
@@ -90,18 +89,18 @@ class Outbound:
         self._window_bytes = window_bytes
         self._bucket = Bucket(0, trio.current_time())
         self._queue: list[Sending] = []
-        """By priority; those of one priority take turns."""
+        """Ordered by priority, round-robin within one."""
         self._flights: dict[tuple[Key, int], _Flight] = {}
         self._loaded: _Loaded | None = None
         self._reads: dict[Key, int] = {}
-        """Newest READ of each byte stream: only that counts."""
+        """The latest READ offset of each byte stream; it supersedes earlier ones."""
         self._work = trio.lowlevel.ParkingLot()
         self._sequence = 1
         self._objects_turn = False
 
     @property
     def waiting(self) -> bool:
-        """Whether acknowledgements are to come."""
+        """Whether any frame is unacknowledged."""
         return bool(self._flights)
 
     def kick(self) -> None:
@@ -114,15 +113,14 @@ class Outbound:
         self.sort()
 
     def drop(self, moving: V1Transmission) -> None:
-        """What is under way of it stays in the window until it is acknowledged: the other end holds
-        it all the same."""
+        """Remove a transmission; its in-flight frames hold window space until acknowledged."""
         for mine in [mine for mine in self._queue if mine is moving]:
             self._queue.remove(mine)
             del self.moving[mine.key]
         self.kick()
 
     def sort(self) -> None:
-        """A priority changed."""
+        """Reorder the send queue after a priority change."""
         self._queue.sort(key=lambda moving: moving.priority)
         self.kick()
 
@@ -137,7 +135,7 @@ class Outbound:
         self.kick()
 
     def refuse(self, key: Key, number: ErrorNumber, os_errno: int = 0) -> None:
-        """Something that comes in cannot be taken."""
+        """Queue a REFUSED acknowledgement for an incoming object."""
         offset = min(max(os_errno, 0), wire.MAX_ERRNO)
         self.answer(Ack(AckKind.REFUSED, *key, offset, number))
 
@@ -146,7 +144,7 @@ class Outbound:
         self.kick()
 
     def take_ack(self, ack: Ack) -> None:
-        """Raises FrameError: it cannot be."""
+        """Process an acknowledgement from the peer; raise FrameError if it is invalid."""
         key = (ack.object, ack.generation)
         moving = self.moving.get(key)
         if ack.kind == AckKind.READ:
@@ -175,11 +173,10 @@ class Outbound:
         elif flight.piece is not None:
             flight.moving.acknowledged(flight.piece)
 
-    # Choosing ------------------------------------------------------------------------------
+    # Scheduling ----------------------------------------------------------------------------
 
     def _choose(self, pipes: bool) -> tuple[Sending | None, float, str]:
-        """What is to be sent next, of objects or of byte streams; or how long there is to wait at
-        least, and why."""
+        """Return the next object or byte stream to send, or else how long to wait and why."""
         in_flight = self.in_flight_bytes
         if in_flight and in_flight + self._max_chunk_bytes > self._window_bytes:
             return None, math.inf, "window"
@@ -203,7 +200,7 @@ class Outbound:
             bucket.take(size, trio.current_time())
 
     def _rotate(self, moving: Sending) -> None:
-        """Behind all others of its priority."""
+        """Move a transmission behind the others of its priority."""
         self._queue.remove(moving)
         self._queue.append(moving)
         self._queue.sort(key=lambda one: one.priority)
@@ -218,7 +215,7 @@ class Outbound:
     # Sending -------------------------------------------------------------------------------
 
     async def load(self) -> None:
-        """Keep the next chunk read, while the one before it is being sent. For ever."""
+        """Read one chunk ahead of the sender, until cancelled."""
         while True:
             if self._loaded is not None:
                 await self._idle(math.inf, "")
@@ -241,7 +238,7 @@ class Outbound:
             self.kick()
 
     async def write(self) -> None:
-        """Send whatever there is, acknowledgements first. For ever."""
+        """Send queued frames, acknowledgements first, until cancelled."""
         while True:
             if self.acks or self._reads:
                 await self.send(Frame(FrameType.ACK), wire.write_acks(self._batch()))
@@ -307,7 +304,7 @@ class Outbound:
         await self._send_buffer(frame, bytearray(wire.HEADER_BYTES) + payload)
 
     async def _send_buffer(self, frame: Frame, buffer: bytearray) -> None:
-        """*buffer* has room for the header, then the payload."""
+        """Write the frame's header into the start of *buffer*, then send the buffer."""
         wire_size = len(buffer) - wire.HEADER_BYTES
         whole = frame._replace(sequence=self._sequence, wire_size=wire_size)
         self._sequence += 1

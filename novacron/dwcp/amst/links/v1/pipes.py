@@ -1,4 +1,4 @@
-"""Byte streams of protocol v1: read from a descriptor here, written to one over there, in order."""
+"""Protocol v1 byte streams: ordered copies from a local descriptor to one on the peer."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 
 class V1Pipe(V1Transmission):
-    """One task moves bytes between the descriptor and what the link takes or gives."""
+    """A v1 byte stream, with one task that copies between a descriptor and the link."""
 
     def __init__(
         self, link: V1Link, number: int, descriptor: int, priority: int, window_bytes: int
@@ -45,7 +45,7 @@ class V1Pipe(V1Transmission):
 
     @abstractmethod
     async def _pump(self) -> None:
-        """Move bytes until the end."""
+        """Copy bytes between the descriptor and the link until end of stream."""
 
     def abort(self) -> None:
         super().abort()
@@ -71,9 +71,9 @@ class SendingPipe(V1Pipe):
         self._chunk_bytes = chunk_bytes
         self._segment = b""
         self._taken = 0
-        """Place in the stream up to which the link has taken segments."""
+        """The stream offset up to which segments were handed to the link."""
         self._read = 0
-        """Place up to which everything left the receiver."""
+        """The offset up to which the receiver has delivered the data."""
         self._ended = False
         self._end_taken = False
         self._end_acknowledged = False
@@ -84,7 +84,7 @@ class SendingPipe(V1Pipe):
         return bool(self._segment) or (self._ended and not self._end_taken)
 
     def take(self) -> tuple[int, bytes]:
-        """The next segment and its place; an empty one is the end."""
+        """Return the next segment with its offset; an empty segment marks end of stream."""
         offset, segment = self._taken, self._segment
         if not segment:
             self._end_taken = True
@@ -94,7 +94,7 @@ class SendingPipe(V1Pipe):
         return offset, segment
 
     def acknowledged(self, size: int) -> None:
-        """Of a segment, or with 0 bytes of the end."""
+        """Handle the acknowledgement of a segment, or of end of stream if *size* is 0."""
         if size:
             self._moved_bytes += size
         else:
@@ -102,9 +102,11 @@ class SendingPipe(V1Pipe):
             self._finish_if_done()
 
     def was_read(self, offset: int) -> None:
-        """Raises FrameError: that far nothing was sent."""
+        """Advance the window after a READ ack; raise FrameError if *offset* was never sent."""
         if offset > self._taken:
-            raise FrameError("the peer broke the protocol", why="it read more than was sent")
+            raise FrameError(
+                "protocol violation by the peer", why="acknowledged more data than was sent"
+            )
         self._read = max(self._read, offset)
         self._done_bytes = self._read
         self.signal.unpark_all()
@@ -137,19 +139,22 @@ class ReceivingPipe(V1Pipe):
     def __init__(self, link: V1Link, number: int, descriptor: int, window_bytes: int) -> None:
         super().__init__(link, number, descriptor, 0, window_bytes)
         self._waiting = bytearray()
-        """Arrived, and not yet taken to be written. In one piece: however small the segments are,
-        it takes no more memory than the window."""
+        """Received data awaiting a write; one buffer, so tiny segments add no overhead."""
         self._arrived = 0
         self._written = 0
         self._told = 0
         self._end: int | None = None
 
     def arrive(self, offset: int, segment: bytes) -> None:
-        """Raises FrameError: it is not what comes next, or more than the window."""
+        """Buffer a received segment; raise FrameError if out of order or beyond the window."""
         if self._end is not None or offset != self._arrived:
-            raise FrameError("the peer broke the protocol", why=f"a segment at {offset}")
+            raise FrameError(
+                "protocol violation by the peer", why=f"unexpected segment at offset {offset}"
+            )
         if self._arrived + len(segment) - self._written > self.window_bytes:
-            raise FrameError("the peer broke the protocol", why="more than the window of a stream")
+            raise FrameError(
+                "protocol violation by the peer", why="the stream's window was exceeded"
+            )
         if segment:
             self._waiting += segment
             self._arrived += len(segment)
