@@ -1,8 +1,8 @@
 """Byte streams between services of two nodes, such as those of a live migration.
 
-The node that opens one chooses the object numbers of both directions: its own from the lower half, like
-those of its files, and the one back from the upper half, which the peer never uses by itself. So one
-request is enough, and both ends are ready to receive before they send.
+The opener picks the object numbers of both directions: its own from the lower half, like its files,
+and the reverse one from the upper half, which the peer never allocates. So one request suffices,
+and both ends can receive before they send.
 """
 
 from __future__ import annotations
@@ -33,20 +33,20 @@ from novacron.errors import DwcpError, NovaCronError
 logger = logging.getLogger("novacron.dwcp.streams")
 
 MAX_STREAMS: Final = 64
-"""Streams that other nodes may have open at once. Each keeps a window of memory."""
+"""Streams that peers may have open at once; each buffers one window."""
 MAX_WINDOW: Final = 64 << 20
 DEFAULT_WINDOW: Final = 4 << 20
 _CHUNK_BYTES: Final = 1 << 18
-"""The most that is read at once: large enough to be cheap, small enough to arrive soon."""
+"""The maximum read size, a trade-off between overhead and latency."""
 _REASON_TIMEOUT: Final = 1.0
-"""Seconds to wait for the link to say why a stream broke."""
+"""How long to wait for the link to report why a stream broke."""
 _numbers = itertools.count(1)
 _BACK: Final = 1 << 31
 _SERVICE: Final = re.compile(r"[a-z][a-z0-9.-]{0,63}")
 
 
 def next_number() -> int:
-    """A number for an object that this node sends; it repeats only after two billion others."""
+    """Allocate the next outgoing object number; wraps after two billion."""
     return next(_numbers) % (_BACK - 1) + 1
 
 
@@ -67,15 +67,14 @@ class ByteStream(trio.abc.HalfCloseableStream):
         return self._stream.socket.fileno()
 
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
-        """Raises trio.BrokenResourceError: the link ended, or the other end was closed."""
+        """Send *data*; raise trio.BrokenResourceError if the link or the peer's end closed."""
         await self._stream.send_all(data)
 
     async def wait_send_all_might_not_block(self) -> None:
         await self._stream.wait_send_all_might_not_block()
 
     async def receive_some(self, max_bytes: int | None = None) -> bytes | bytearray:
-        """Empty at the end: everything that was sent was read. A stream that breaks does not look
-        like one that ended: raises trio.BrokenResourceError then."""
+        """Receive data, or b"" at a clean EOF; raise trio.BrokenResourceError if broken."""
         try:
             data = await self._stream.receive_some(max_bytes)
         except trio.BrokenResourceError:
@@ -84,7 +83,7 @@ class ByteStream(trio.abc.HalfCloseableStream):
             self._raise_failure()
             raise
         if not data:
-            # The socket also ends if the link broke; only the link can tell the two apart.
+            # The socket also reports EOF when the link breaks, so check the link's outcome.
             await self._settled.wait()
             self._raise_failure()
         return data
@@ -100,14 +99,14 @@ class ByteStream(trio.abc.HalfCloseableStream):
         await self._stream.aclose()
 
     def _settle(self, failure: DwcpError | None) -> None:
-        """Nothing more comes."""
+        """Record how the receive direction ended; later calls are ignored."""
         if not self._settled.is_set():
             self._failure = failure
             self._settled.set()
 
 
 StreamHandler = Callable[[ByteStream], Awaitable[None]]
-"""Serves a stream that another node opened. It is closed when the handler returns."""
+"""Serves a stream that a peer opened; the stream is closed when the handler returns."""
 
 
 class ByteStreams:
@@ -119,11 +118,11 @@ class ByteStreams:
         self._serving = 0
 
     def register(self, service: str, handler: StreamHandler) -> None:
-        """Let other nodes open streams to *service*. Raises ValueError: the name is taken, or invalid."""
+        """Register the stream handler of *service*; raise ValueError if taken or invalid."""
         if not _SERVICE.fullmatch(service):
-            raise ValueError(f"{service!r} is no name of a service")
+            raise ValueError(f"invalid service name {service!r}")
         if service in self._handlers:
-            raise ValueError(f"service {service} has a handler")
+            raise ValueError(f"service {service} already has a handler")
         self._handlers[service] = handler
 
     def remove(self, service: str) -> None:
@@ -132,12 +131,13 @@ class ByteStreams:
     async def open(
         self, node: str, service: str, *, window_bytes: int = DEFAULT_WINDOW
     ) -> ByteStream:
-        """A stream to *service* on *node*; the caller closes it. At most *window_bytes* are unread in
-        each direction, which bounds the rate to so much in each round trip.
+        """Open a byte stream to *service* on *node*; the caller must close it.
+
+        At most *window_bytes* are unread per direction, which caps the data per round trip.
 
         Raises:
-          TransferRefusedError: the node has no such service.
-          NovaCronError: it cannot be reached.
+          TransferRefusedError: the node does not offer the service.
+          NovaCronError: the node is unreachable.
         """
         context = self._context
         peer = await resolve_node(context.network, node)
@@ -147,20 +147,20 @@ class ByteStreams:
         return await self._attach(link, request, Client(context.network, context.bodies, peer))
 
     async def accept(self, link: Link, request: OpenStream) -> None:
-        """Serve a stream that a peer opens. Raises DwcpError: the reason to refuse it."""
+        """Accept a peer's byte stream and start its handler; raise DwcpError to refuse it."""
         handler = self._handlers.get(request.service)
         if handler is None:
             raise TransferRefusedError(f"this node has no service {request.service!r}")
         if request.back < _BACK or request.window > MAX_WINDOW:
-            raise StreamDeniedError("a byte stream was not asked for as the protocol says")
+            raise StreamDeniedError("invalid byte stream request")
         if self._serving >= MAX_STREAMS:
-            raise TransferLimitError(f"{MAX_STREAMS} byte streams are open already")
+            raise TransferLimitError(f"too many open byte streams (limit {MAX_STREAMS})")
         stream = await self._attach(link, request, None)
         self._serving += 1
         self._context.start(self._serve, handler, stream)
 
     async def _attach(self, link: Link, request: OpenStream, client: Client | None) -> ByteStream:
-        """Connect a socket to the two objects. The end that opens sends *request* through *client*."""
+        """Connect a socket pair to the link; the opener also sends *request* via *client*."""
         out, back = (request.number, request.back) if client else (request.back, request.number)
         ours, links = socket.socketpair()
         with links:
@@ -184,10 +184,10 @@ class ByteStreams:
         try:
             await handler(stream)
         except (NovaCronError, trio.BrokenResourceError, trio.ClosedResourceError) as exc:
-            logger.info("a byte stream broke: %s", exc, extra=facts)
+            logger.info("byte stream failed: %s", exc, extra=facts)
         except Exception:
             # One stream's handler must not end the component.
-            logger.exception("a byte stream's handler failed", extra=facts)
+            logger.exception("byte stream handler failed", extra=facts)
         finally:
             self._serving -= 1
             with trio.CancelScope(shield=True), contextlib.suppress(trio.BrokenResourceError):
@@ -196,8 +196,7 @@ class ByteStreams:
     async def _run(
         self, stream: ByteStream, sending: Transmission, receiving: Transmission
     ) -> None:
-        """Until both directions ended. One that fails ends the other: half a stream is of no use
-        to a program that does not know which half."""
+        """Wait for both directions of a stream to end; a failure of one aborts the other."""
 
         async def wait(transmission: Transmission, settle: bool) -> None:
             try:
@@ -214,7 +213,9 @@ class ByteStreams:
                 nursery.start_soon(wait, sending, False)
                 nursery.start_soon(wait, receiving, True)
         finally:
-            stream._settle(LinkLostError("the byte stream was given up", why="the node stops"))
+            stream._settle(
+                LinkLostError("the byte stream was aborted", why="the node is shutting down")
+            )
             await _close(sending, receiving)
 
 

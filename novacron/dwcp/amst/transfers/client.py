@@ -1,4 +1,4 @@
-"""The client of the transfer protocol: sends a request to a peer, and raises the error it answers with."""
+"""The transfer protocol client: sends requests to a peer and raises the errors it returns."""
 
 from __future__ import annotations
 
@@ -21,25 +21,25 @@ from novacron.network.session import (
 )
 
 ASK_TIMEOUT: Final = 60.0
-"""Seconds for an answer that needs a few system calls on a disk that may be busy."""
+"""Allows for a few system calls on a busy disk."""
 
 SYNC_TIMEOUT: Final = 600.0
-"""Seconds for an answer that waits for files to become durable."""
+"""For responses that wait for files to be synced."""
 GOODBYE_TIMEOUT: Final = 10.0
-"""Seconds to tell the peer that a transfer is over. If it misses that, part files only stay longer."""
+"""For announcing a transfer's end; if the peer misses it, partial files just stay longer."""
 DISK_BPS: Final = 50_000_000
-"""Bytes that a slow disk syncs or reads in a second."""
+"""The assumed read and sync rate of a slow disk."""
 A = TypeVar("A", bound=Message)
 
 
 class BusyError(DwcpError, TransientError):
-    """The other node has as many transfers as it takes."""
+    """The peer has reached its transfer limit."""
 
     code = "dwcp.busy"
 
 
 class StoppingError(DwcpError, TransientError):
-    """This node or its peer is stopping; it may be back soon."""
+    """This node or its peer is shutting down; retry later."""
 
     code = "dwcp.stopping"
 
@@ -52,7 +52,7 @@ _KNOWN: Final = {
 
 
 class UnknownRequestError(PeerUnreachableError):
-    """The peer is of an older release, or its network is up and its DWCP not yet."""
+    """The peer runs an older release, or its DWCP component has not started yet."""
 
 
 class Client:
@@ -64,11 +64,11 @@ class Client:
     async def ask(
         self, message: Message, kind: type[A], *, within: float = ASK_TIMEOUT, disk_bytes: int = 0
     ) -> A:
-        """Send *message*, and return the answer. The peer gets extra time to read or sync *disk_bytes*.
+        """Send a request and return the response, allowing extra time for *disk_bytes* of I/O.
 
         Raises:
-          PeerUnreachableError: there is no session, or no answer; it may work later.
-          DwcpError: the peer refused, or its answer is malformed.
+          PeerUnreachableError: there is no session or no response; retryable.
+          DwcpError: the peer refused, or its response is malformed.
         """
         answer = unpack(kind, await self.tell(message, within=within + disk_bytes / DISK_BPS))
         if (trouble := answer[0]) is not None:
@@ -76,7 +76,7 @@ class Client:
         return answer
 
     async def tell(self, message: Message, *, within: float = ASK_TIMEOUT) -> bytes:
-        """Deliver *message* without looking into the answer, which may hold a refusal."""
+        """Send a request and return the raw response without checking it for a refusal."""
         peer, (method, _) = self._peer, REQUESTS[type(message)]
         try:
             session = self._network.session(peer) or await self._network.reach(peer)
@@ -85,7 +85,7 @@ class Client:
         except RequestFailedError as exc:
             raise _refusal(peer, exc) from exc
         except NetworkError as exc:
-            raise PeerUnreachableError(f"node {peer} does not answer", why=str(exc)) from exc
+            raise PeerUnreachableError(f"node {peer} is not responding", why=str(exc)) from exc
         return await self._bodies.decode(answer)
 
     def on_this_host(self) -> bool:
@@ -94,34 +94,34 @@ class Client:
 
 
 async def resolve_node(network: Network, node: str) -> str:
-    """The id of *node*, which may be given by the start of its id, or by its address."""
+    """Resolve a node id, id prefix or address to the node's id."""
     try:
         return (network.session(node) or await network.reach(node)).node_id
     except NetworkError as exc:
         is_id = [len(part) for part in node.split("-")] == [8, 4, 4, 4, 12]
         if exc.retryable and is_id:
-            return node  # it may be back before the transfer gives up
+            return node  # the node may return before the transfer times out
         raise
 
 
 def _refusal(peer: str, exc: RequestFailedError) -> DwcpError:
     if exc.status == STATUS_UNKNOWN_METHOD:
         return UnknownRequestError(
-            f"node {peer} takes no transfers",
-            why="its DWCP component does not run",
-            remedy="look at its status and log",
+            f"node {peer} does not accept transfers",
+            why="its DWCP component is not running",
+            remedy="check that node's status and log",
         )
     if exc.status in (STATUS_FAILED, STATUS_DENIED):
-        return TransferRefusedError(f"node {peer} refused", why=exc.why)
+        return TransferRefusedError(f"node {peer} refused the request", why=exc.why)
     # The peer's handler crashed; a restart may cure that.
-    return PeerUnreachableError(f"node {peer} failed to answer", why=exc.why)
+    return PeerUnreachableError(f"node {peer} failed to handle the request", why=exc.why)
 
 
 def error_of(trouble: Trouble, peer: str) -> DwcpError:
-    """The error that *peer* reported. An unknown code counts as a permanent refusal."""
+    """Convert a peer's error report to an exception; unknown codes become permanent refusals."""
     kind: type[DwcpError] = _KNOWN.get(trouble.code, TransferRefusedError)
     key = trouble.key
-    # A sender tells the receiver why it failed, so an error may come back with its node named.
+    # The sender reports its failures to the receiver, so the key may already name a node.
     if key and " of node " not in key:
         key += f" of node {peer}"
     return kind(trouble.what, why=trouble.why, remedy=trouble.remedy, key=key)

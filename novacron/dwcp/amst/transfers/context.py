@@ -1,4 +1,4 @@
-"""The context that all transfers of a node share: network, settings, stores, limits and a nursery."""
+"""State shared by a node's transfers: network, settings, stores, limits and nursery."""
 
 from __future__ import annotations
 
@@ -28,22 +28,22 @@ from novacron.retry import RetryPolicy
 logger = logging.getLogger("novacron.dwcp.transfers")
 
 RETRY: Final = RetryPolicy(delay=1.0, factor=2.0, max_delay=30.0, jitter=0.25)
-"""After an interruption. With jitter, so that a node's transfers do not all come back at once."""
+"""Jittered, so that interrupted transfers do not all retry at once."""
 MAX_OPEN: Final = 1024
-"""Files that are received at once, however many descriptors the process may have."""
+"""Files received at once, regardless of the descriptor limit."""
 
 
 async def _run_alone(function: Callable[..., Awaitable[Any]], args: tuple[Any, ...]) -> None:
     try:
         await function(*args)
     except Exception as exc:
-        error = contained(exc, "a task of a transfer")
-        if not isinstance(error, UnforeseenError):  # those are logged
-            logger.warning("a task of a transfer ended: %s", error)
+        error = contained(exc, "a transfer task")
+        if not isinstance(error, UnforeseenError):  # already logged
+            logger.warning("transfer task failed: %s", error)
 
 
 class Slots:
-    """A semaphore from which a task takes several slots at once."""
+    """A semaphore whose slots can be acquired several at a time."""
 
     def __init__(self, count: int) -> None:
         self.free = count
@@ -51,7 +51,7 @@ class Slots:
         self._turn = trio.Lock()
 
     async def take(self, count: int) -> None:
-        # In order of arrival, so that small requests cannot starve a large one.
+        # FIFO, so that small requests cannot starve a large one.
         async with self._turn:
             while self.free < count:
                 await self._freed.park()
@@ -63,8 +63,10 @@ class Slots:
 
 
 class Context:
-    """State is kept in ``dwcp`` below the data directory *data*. Received files leave *reserve_bytes*
-    free in its file system."""
+    """Services shared by all transfers; their state is stored in ``dwcp`` under *data*.
+
+    Received files must leave *reserve_bytes* free on that file system.
+    """
 
     def __init__(
         self,
@@ -91,25 +93,21 @@ class Context:
         self.nursery: trio.Nursery | None = None
         self.senders = trio.CapacityLimiter(settings.amst.max_transfers)
         soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-        # A file that is received takes three descriptors: its own, its directory's, its journal's.
+        # Each incoming file uses three descriptors: file, directory and journal.
         most = MAX_OPEN if soft == resource.RLIM_INFINITY else min(MAX_OPEN, soft // 6)
         self.open_files = Slots(max(16, most))
         self.checks = trio.CapacityLimiter(2)
-        """Threads that read files back: more would only make disks seek."""
+        """Limits verification threads; more would only make disks seek."""
 
     def start(self, function: Callable[..., Awaitable[Any]], *args: Any) -> None:
-        """Run *function* as a task. If it fails, that is logged and the other tasks go on.
-
-        Raises:
-          StoppingError: the node stops.
-        """
+        """Start a task whose failure is only logged; raise StoppingError during shutdown."""
         if self.nursery is None:
             raise stopping()
         try:
             self.nursery.start_soon(_run_alone, function, args)
-        except RuntimeError as exc:  # it takes no more tasks: all of them have ended
+        except RuntimeError as exc:  # the nursery is closed
             raise stopping() from exc
 
 
 def stopping() -> StoppingError:
-    return StoppingError("no transfers are taken", why="the node stops")
+    return StoppingError("not accepting transfers", why="the node is shutting down")

@@ -14,20 +14,20 @@ from novacron.record import Record
 
 TRANSFER_BYTES: Final = Counter(
     "novacron_dwcp_transfer_bytes_total",
-    "Bytes of content that crossed a link in transfers.",
+    "Payload bytes moved over links by transfers.",
     ("direction",),
 )
 
 
 DEDUPLICATED: Final = Counter(
     "novacron_dwcp_deduplicated_bytes_total",
-    "Content that was not moved because the receiver held it in other files.",
+    "Payload bytes not transferred because the receiver had them in other files.",
     ("direction",),
 )
 
 
 class Totals(Record):
-    """The figures that are shown and stored. Bytes are of content, except ``wire_bytes``."""
+    """A transfer's displayed and stored totals; bytes are payload, except ``wire_bytes``."""
 
     files_total: int = 0
     files_done: int = 0
@@ -44,7 +44,7 @@ class Totals(Record):
 
 
 class Counters:
-    """Counts on from the *stored* totals. *direction* is ``sent`` or ``received``."""
+    """A transfer's live progress, resumed from *stored*; *direction* is ``sent`` or ``received``."""
 
     def __init__(self, stored: Totals, direction: str) -> None:
         self.files_total, self.bytes_total = stored.files_total, stored.bytes_total
@@ -78,7 +78,7 @@ class Counters:
         return Progress(done, moved, zero, resent, 0, 0)
 
     def arrived(self) -> tuple[int, int]:
-        """Files and bytes that the receiver has."""
+        """Return the numbers of files and bytes that the receiver has."""
         files, size = self._highest
         return (
             max(self.files_done, min(files, self.files_total)),
@@ -109,13 +109,13 @@ class Counters:
         )
 
     def rates(self) -> tuple[float, float, float | None]:
-        """Bytes a second of content and on the wire, and the seconds left if they can be estimated."""
+        """Return the payload and wire rates in bytes per second, and the ETA in seconds."""
         now, left = trio.current_time(), self.bytes_total - self.arrived()[1]
         eta = eta_seconds(left, self._advance.rate(now)) if self.total_known else None
         return self._rate.rate(now), self._wire_rate.rate(now), eta
 
     def sample(self) -> None:
-        """Feed the rates and the metric; called twice a second."""
+        """Update the rate meters and the byte metric; called twice a second."""
         now, found = trio.current_time(), self.progress()
         self._rate.note(now, found.moved_bytes)
         self._advance.note(now, found.moved_bytes + found.zero_bytes)
@@ -127,7 +127,7 @@ class Counters:
             self._wire_rate.note(now, int(self._wire_bytes))
 
     def begin_attempt(self, link: Link) -> None:
-        """Each attempt offers all files, so it counts the finished ones from zero."""
+        """Reset the per-attempt counters, since each attempt offers all files again."""
         self._highest = self.arrived()
         self.files_done = self._done = 0
         self._wire = WireShare(link, self._direction, self.progress().moved_bytes)
@@ -140,14 +140,14 @@ class Counters:
         self._wire = None
 
     def close(self) -> None:
-        """The transfer is over: only whole files count as done from now on."""
+        """Finalize the counters of an ended transfer: only complete files count as done."""
         self._highest = 0, 0
         DEDUPLICATED.inc(
             self._direction, by=max(0, self.deduplicated - self._stored.bytes_deduplicated)
         )
 
     def absorb(self, transmission: Transmission) -> None:
-        """An object has stopped. Its bytes stay counted as moved; :meth:`count_file` makes them done."""
+        """Add a stopped object's bytes to the totals; :meth:`count_file` marks them done."""
         self._highest = self.arrived()
         if self.active.pop(transmission, None) is None:
             return
@@ -158,19 +158,18 @@ class Counters:
         self._coded = self._coded.plus(transmission.coding())
 
     def count_parts(self, size: int) -> None:
-        """The receiver had *size* bytes inside chunks that the link counts as moved whole."""
+        """Count *size* deduplicated bytes inside chunks that the link reports as fully moved."""
         self._parts += size
         self.deduplicated += size
 
     def count_file(self, size: int) -> None:
-        """A file, or a directory (0 bytes), is finished."""
+        """Count a finished file, or a directory with *size* 0."""
         self.files_done += 1
         self._done += size
 
 
 class WireShare:
-    """One transfer's share of a link's bytes on the wire, which the link counts for all together.
-    *moved* is always the transfer's total."""
+    """Estimates one transfer's share of a link's wire bytes; *moved* is the transfer's total."""
 
     def __init__(self, link: Link, direction: str, moved: int) -> None:
         self._link = link
@@ -186,12 +185,15 @@ class WireShare:
         return counters.wire_received_bytes, counters.received_bytes
 
     def note(self, moved: int) -> float:
-        """The share since the last call, in bytes. It is computed from totals: the link is read a
-        moment after *moved*, and the bytes in between would be missed in each interval."""
+        """Return the transfer's wire bytes since the last call.
+
+        Uses totals, since per-interval deltas would miss bytes between reading *moved* and the
+        link.
+        """
         wire, content = self._read()
         wire, content, own = wire - self._wire, content - self._content, moved - self._moved
         share = wire * min(1.0, own / content) if content > 0 else float(own and wire)
-        # A link that is gone has no counters any more; the share must not shrink then.
+        # A closed link's counters read zero; the share must not shrink.
         fresh = max(0.0, share - self._share)
         self._share += fresh
         return fresh

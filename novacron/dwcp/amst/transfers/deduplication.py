@@ -1,8 +1,8 @@
 """Deduplication at the receiver: copy blocks from files of this node instead of receiving them.
 
-The sender offers a page of blocks at a time. Each is looked up in the tenant's index, read, checked
-against its SHA-256, and only then written to the part file. A chunk that becomes whole is made durable
-and journalled like one that arrived, so a crash leaves the same state in both cases.
+The sender offers blocks a page at a time. Each is looked up in the tenant's index, read and
+verified by SHA-256 before it is written to the partial file. Completed chunks are synced and
+journalled like received ones, so crash recovery is the same.
 """
 
 from __future__ import annotations
@@ -41,12 +41,11 @@ from novacron.errors import NovaCronError
 logger = logging.getLogger("novacron.dwcp.blocks")
 
 _OPEN_FILES: Final = 16
-"""Files kept open to read blocks from; blocks come in runs from few files."""
+"""Source files cached open; matching blocks come in runs from few files."""
 
 
 class Deduplication:
-    """The terms of one attempt. Before :meth:`agree`, files belong to the default tenant and no
-    blocks are looked for."""
+    """The deduplication settings of one attempt; off, with the default tenant, until negotiated."""
 
     def __init__(self, context: Context) -> None:
         self.library = context.blocks
@@ -57,7 +56,7 @@ class Deduplication:
         self._has_blocks = False
 
     async def agree(self, message: AskDedup, options: TransferOptions) -> Dedup:
-        """The *options* of a pull win over the sender's; only the sender can resolve ``auto``."""
+        """Negotiate deduplication; a pull's *options* override the sender's unless ``auto``."""
         library = self.library
         policy = options.dedup if options.dedup in ("always", "never") else message.policy
         self.tenant = options.tenant or message.tenant
@@ -72,17 +71,17 @@ class Deduplication:
             self._has_blocks = index is not None and not index.empty
 
     def mark(self, descriptor: int) -> None:
-        """In a thread: mark a file as the tenant's, in case another tenant overwrites it one day."""
+        """Label a file with its tenant, in case another tenant overwrites it later. Blocks."""
         if self.tenant != self.library.settings.tenant:
             ownership.mark(descriptor, self.tenant)
 
     def may_know(self, descriptor: int, *, indexed: bool = False) -> bool:
-        """In a thread: whether the tenant may learn the content of a file."""
+        """Return whether the tenant may read a file's content. Blocks."""
         default = self.library.settings.tenant
         return ownership.is_of(descriptor, self.tenant, default=default, indexed=indexed)
 
     async def copier_for(self, file: IncomingFile, *, partial: bool) -> BlockCopier | None:
-        """None if it is not worth looking for blocks of *file*."""
+        """Return a block copier for *file*, or None if deduplication is not worthwhile."""
         left = file.entry.size - file.held * file.entry.chunk_bytes
         if not self._agreed or left < self._min_bytes:
             return None
@@ -99,7 +98,7 @@ class Deduplication:
         return copier
 
     def _open_old(self, file: IncomingFile) -> Descriptor | None:
-        """The file that will be overwritten, if the tenant may learn its content."""
+        """Open the basis file (the one being overwritten), if the tenant may read it."""
         old, indexed = file.part.open_old(), False
         if old is None:
             return None
@@ -115,22 +114,24 @@ class Deduplication:
 
 
 class BlockCopier:
-    """Copies blocks into the part file of *file*. With *partial* also into chunks that they do not
-    fill, since the sender can send a delta for those."""
+    """Copies matching local blocks into the partial file of *file*.
+
+    With *partial*, also fills parts of chunks, for which the sender can send a delta.
+    """
 
     def __init__(self, dedup: Deduplication, file: IncomingFile, *, partial: bool) -> None:
         size, chunk_bytes = file.entry.size, file.entry.chunk_bytes
         self.interrupted = False
         """Set it to abandon the current page at the next block."""
         self.found = array("I", bytes(4)) * file.chunks
-        """Bytes copied into each whole chunk."""
+        """Bytes copied into each fully matched chunk."""
         self.parts_bytes = 0
-        """Bytes copied into the other chunks."""
+        """Bytes copied into partly matched chunks."""
         self._dedup = dedup
         self._file = file
         self._partial = partial
         self._journalled = file.bits
-        """Chunks from an earlier attempt: never looked for, never overwritten."""
+        """Chunks from an earlier attempt; never looked up or overwritten."""
         self._whole = Checksums(size, chunk_bytes)
         self._unrecorded = 0
         self._coverage = Coverage(size, chunk_bytes)
@@ -140,7 +141,7 @@ class BlockCopier:
         self._prepared = trio.Event()
 
     async def prepare(self, old: Descriptor | None) -> None:
-        """Index and close *old*, the file that will be overwritten, while the sender cuts its own."""
+        """Index and close the basis file *old* while the sender chunks its source."""
         try:
             if old is not None:
                 with old:
@@ -149,7 +150,7 @@ class BlockCopier:
                         self._file.located,
                         descriptor=old.descriptor,
                         gently=False,
-                        # The sender does not wait for ever, and images rarely shrink by half.
+                        # Bounded: the sender times out, and images rarely halve.
                         most=2 * self._file.entry.size,
                         go_on=lambda: not self.interrupted,
                     )
@@ -164,13 +165,13 @@ class BlockCopier:
         self._check_running()
         if begin != self._next_page or not begin <= end <= size:
             why = f"{begin} to {end} of {size} bytes"
-            raise MessageError("a peer offered blocks out of turn", why=why)
+            raise MessageError("the peer offered blocks out of order", why=why)
         if begin == end and not page.last:
-            raise MessageError("a peer offered no blocks")
+            raise MessageError("the peer offered an empty page of blocks")
         try:
             blocks = unpack_blocks(page.places, page.digests, begin, end)
         except ValueError as exc:
-            raise MessageError("a peer offered a bad page of blocks", why=str(exc)) from exc
+            raise MessageError("the peer offered an invalid page of blocks", why=str(exc)) from exc
         self._next_page = None  # no page may overlap this one, or follow it if it fails
         async with self._lock:
             await self._prepared.wait()
@@ -183,10 +184,12 @@ class BlockCopier:
 
     def _check_running(self) -> None:
         if self.interrupted:
-            raise LinkLostError(f"{self._file.path} did not arrive", why="it was interrupted")
+            raise LinkLostError(
+                f"cannot receive {self._file.path}", why="the transfer was interrupted"
+            )
 
     async def stop(self) -> None:
-        """Return when nothing writes to the part file any more. Harmless when repeated."""
+        """Stop copying blocks and wait for pending writes to the partial file. Idempotent."""
         self.interrupted = True
         with trio.CancelScope(shield=True):
             async with self._lock:
@@ -227,7 +230,7 @@ class BlockCopier:
         return data is not None
 
     def _write_chunk(self, chunk: Chunk | None) -> None:
-        """Write the buffer, once all blocks of *chunk* were looked for."""
+        """Write the buffered matches of *chunk*, once all its blocks have been looked up."""
         if chunk is None or not (chunk.whole or self._partial):
             return
         for offset, size in chunk.ranges:
@@ -243,19 +246,19 @@ class BlockCopier:
 
 
 class _BlockReader:
-    """Reads the blocks of one page from indexed files, which are known by their number in the index."""
+    """Reads and verifies one page's blocks from indexed local files."""
 
     def __init__(self, dedup: Deduplication) -> None:
         self._dedup = dedup
         self._open: dict[int, Descriptor] = {}
-        """The one used last stands at the end."""
+        """In LRU order, by file number."""
         self._used: set[int] = set()
         self._stale_files: set[int] = set()
         self._stale_blocks: list[Location] = []
 
     def read(self, size: int, digest: bytes, locations: list[Location]) -> memoryview | None:
-        """The block, if it is at one of the *locations*."""
-        # An open file is most likely the one that the previous blocks came from.
+        """Return the block from the first of *locations* whose data matches *digest*."""
+        # Prefer open files: consecutive blocks usually share a source.
         for location in sorted(locations, key=lambda each: each.file not in self._open):
             if location.size != size or location.file in self._stale_files:
                 continue
@@ -272,21 +275,21 @@ class _BlockReader:
         return None
 
     def _descriptor(self, location: Location) -> int:
-        """Raises OSError: the file is gone, has changed, or is another tenant's now."""
+        """Open an indexed file; raise OSError if it is missing, changed or another tenant's."""
         file = self._open.pop(location.file, None)
         if file is None:
             file = open_regular(location.path)
             same = Stamp.of(os.fstat(file.descriptor)) == location.stamp
             if not same or not self._dedup.may_know(file.descriptor, indexed=True):
                 file.close()
-                raise OSError(errno.ESTALE, "it is not the file that was indexed")
+                raise OSError(errno.ESTALE, "the file changed since it was indexed")
             if len(self._open) >= _OPEN_FILES:
                 self._open.pop(next(iter(self._open))).close()
         self._open[location.file] = file
         return file.descriptor
 
     def close(self) -> None:
-        """Also tells the index which files were useful, and which of its entries are stale."""
+        """Close the source files and report used and stale entries to the index."""
         for file in self._open.values():
             file.close()
         with self._dedup.library.index_of(self._dedup.tenant) as index:

@@ -1,4 +1,4 @@
-"""Decides for each offered entry whether the receiver has it, resumes it or starts it, and commits files."""
+"""Decides whether each offered entry is skipped, resumed or started, and commits files."""
 
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ from novacron.dwcp.link import fault_of_size
 from novacron.errors import NovaCronError
 
 MAX_DIRECTORIES: Final = 1_000_000
-"""In one transfer: their modes and times stay in memory until the end."""
+"""Per transfer; their modes and times stay in memory until the end."""
 
 
 class Destinations:
-    """The files of one attempt below *place*. Every method blocks: call it in a worker thread."""
+    """The destination files of one attempt, below *place*. All methods block."""
 
     def __init__(
         self, transfer: Transfer, place: Place, ledger: Ledger, dedup: Deduplication
@@ -37,7 +37,7 @@ class Destinations:
         self._dedup = dedup
         self._directory = transfer.context.incoming.directory(transfer.record.id)
         self._made: dict[str, tuple[int, int]] = {}
-        """Mode and time of the directories that this transfer made, by path."""
+        """Mode and mtime of the directories that this transfer created, by path."""
 
     def close(self) -> None:
         self._place.close()
@@ -46,8 +46,10 @@ class Destinations:
     def prepare(
         self, entries: list[Entry], pending: int
     ) -> list[IncomingFile | NovaCronError | None]:
-        """For each entry its file, or the reason to refuse it, or None if nothing need be sent. Other
-        files will still take *pending* bytes."""
+        """Return for each entry its incoming file, an error, or None if it can be skipped.
+
+        *pending* is the disk space in bytes that other files still need.
+        """
         found: list[IncomingFile | NovaCronError | None] = []
         fresh = []
         for entry in entries:
@@ -75,12 +77,12 @@ class Destinations:
 
     def _make_directory(self, entry: Entry, path: str, place: Place) -> None:
         if len(self._made) >= MAX_DIRECTORIES:
-            raise MessageError(f"a peer sends more than {MAX_DIRECTORIES} directories")
+            raise MessageError(f"the peer sent more than {MAX_DIRECTORIES} directories")
         if not targets.is_directory(place):
             with saving_state(self._directory):
                 self._ledger.note_made(path)
         targets.create_directory(place)
-        if self._ledger.has_made(path):  # others stay as their owners want them
+        if self._ledger.has_made(path):  # leave existing directories unchanged
             self._made[path] = entry.mode, entry.mtime_ns
 
     def _prepare_file(
@@ -95,7 +97,7 @@ class Destinations:
         # A transfer may always overwrite a file that it wrote itself, unless that has changed since.
         own = there is not None and (
             ledger.has_finished(path, version_of(*there))
-            or (is_same and ledger.has_finished(path, entry.identity))  # of the first release
+            or (is_same and ledger.has_finished(path, entry.identity))  # first-release format
         )
         if is_same and (own or self._is_unchanged(entry, place)):
             targets.remove_part(place, transfer.id)
@@ -110,10 +112,9 @@ class Destinations:
                 file.close()
         elif opened and transfer.options.on_change == "refuse" and not transfer.record.again:
             raise SourceChangedError(
-                f"{path!r} is not what it was when the transfer began",
-                why="its size or time has changed",
-                remedy="send it again, from a snapshot if something writes to it; or let such "
-                "transfers begin again (on_change: restart)",
+                f"{path!r} has changed since the transfer began",
+                why="its size or modification time differs",
+                remedy="send the file again, from a snapshot if it is being written to, or set on_change: restart",
             )
         transfer.context.reserve.check(place, pending + (0 if entry.sparse else entry.size))
         part = targets.create_part(place, transfer.id, entry.size, overwrite=overwrite)
@@ -123,8 +124,10 @@ class Destinations:
         return file
 
     def _is_unchanged(self, entry: Entry, place: Place) -> bool:
-        """Whether a file of the same size and time is the one that would overwrite it. Archives and
-        build tools give many versions of a file the same whole second: those are sent."""
+        """Return whether an existing file with the same size and mtime can be skipped.
+
+        Whole-second mtimes never match: archives and build tools reuse them across versions.
+        """
         return (
             self._transfer.options.overwrite
             and entry.mtime_ns % 1_000_000_000 != 0
@@ -132,7 +135,7 @@ class Destinations:
         )
 
     def commit(self, whole: list[IncomingFile]) -> dict[IncomingFile, NovaCronError]:
-        """Give *whole* files their names, and close them; returns those that failed."""
+        """Rename complete files into place and close them; return the failures."""
         failures: dict[IncomingFile, NovaCronError] = {}
         versions = []
         for file in whole:
@@ -159,7 +162,7 @@ class Destinations:
         return failures
 
     def abandon(self, file: IncomingFile) -> None:
-        """Remove the part file and the journal of a file that arrived damaged."""
+        """Remove the partial file and journal of a file that arrived corrupt."""
         with contextlib.suppress(NovaCronError):
             file.part.abandon()
         file.remove_journal()
@@ -168,7 +171,7 @@ class Destinations:
             self._ledger.note_gone([file.path])
 
     def finish_directories(self) -> None:
-        """Give the new directories their modes and times. Raises TargetWriteError, PathDeniedError."""
+        """Set mode and mtime of the new directories; raises TargetWriteError, PathDeniedError."""
         # Innermost first: a parent's new mode may forbid entering it.
         for path, (mode, mtime_ns) in reversed(self._made.items()):
             with self._place.open_below(path) as below:

@@ -1,7 +1,6 @@
-"""The server of the transfer protocol: routes a peer's requests to its transfers, and admits new ones.
+"""The transfer protocol server: admits new transfers and routes requests to them.
 
-A refusal is an ordinary answer with the error in it, so that the operator at the other node reads
-the reason and the remedy.
+A refusal is a normal response carrying the error, so the peer's operator sees reason and remedy.
 """
 
 from __future__ import annotations
@@ -36,7 +35,7 @@ from novacron.dwcp.messages import Message, pack, unpack
 from novacron.network.session import PeerSession, RequestHandler
 
 MAX_INTERRUPTED: Final = 1000
-"""Transfers that wait for their senders to come back; each keeps a directory and a line in lists."""
+"""Transfers waiting for their sender to resume; each holds a state directory."""
 
 
 class Handlers:
@@ -46,7 +45,7 @@ class Handlers:
         self._streams = streams
 
     def methods(self) -> dict[str, RequestHandler]:
-        """Handlers for :meth:`novacron.network.Network.register_handler`."""
+        """Return the request handlers of the transfer protocol, by method name."""
         found = {method: partial(self._handle, kind) for kind, (method, _) in REQUESTS.items()}
         return {**found, DICTIONARIES: self._context.bodies.take_ask}
 
@@ -61,11 +60,11 @@ class Handlers:
             try:
                 answer = await self._serve(session.node_id, message) or blank(None)
             except Exception as exc:
-                answer = blank(Trouble.of(contained(exc, f"answering {kind.__name__}")))
+                answer = blank(Trouble.of(contained(exc, f"handling {kind.__name__}")))
             finally:
                 done.set()
 
-        # In a task of its own: this one is cancelled with the session, and would leave files half open.
+        # Use a separate task: this one is cancelled with the session, leaving files half open.
         with contextlib.suppress(StoppingError):
             self._context.start(serve)
             await done.wait()
@@ -81,7 +80,7 @@ class Handlers:
                 await self._streams.accept(self._link(peer, message.link), message)
             case Control():
                 outgoing = self._registry.of_peer(Outgoing, peer, message.transfer)
-                # Not awaited: it ends with a request to the node that waits for this answer.
+                # Not awaited: it ends with a request to the node waiting for this response.
                 self._context.start(outgoing.control, message.action, message.limit_bps)
             case _:
                 return await self._registry.of_peer(Incoming, peer, message.transfer).serve(message)
@@ -91,7 +90,7 @@ class Handlers:
         link = self._context.links.find(id)
         if link is None or link.peer != peer:
             raise LinkLostError(
-                "the transfer cannot begin", why="its link has ended at the receiver"
+                "cannot start the transfer", why="the link has ended at the receiver"
             )
         return link
 
@@ -112,10 +111,10 @@ class Handlers:
         found = self._registry.claim(Incoming, peer, message.transfer)
         if message.expected is not None:
             if not isinstance(found, Pulled) or message.expected != message.transfer:
-                raise TransferRefusedError("this node has not asked for that transfer")
+                raise TransferRefusedError("the receiver did not request this transfer")
             return found
         if isinstance(found, Pulled):
-            raise TransferRefusedError("the transfer's id belongs to one that this node asked for")
+            raise TransferRefusedError("the transfer id is in use by a pull at the receiver")
         if found is not None and found.state != "failed":
             return found
         self._check_room()
@@ -137,15 +136,15 @@ class Handlers:
         running = sum(each.state != "waiting" for each in incoming)
         if running >= self._context.settings.max_transfers:
             raise BusyError(
-                "the receiver has as many transfers as it takes",
-                why=f"{running} are under way",
+                "too many transfers at the receiver",
+                why=f"{running} are running",
                 key="dwcp.amst.max_transfers",
             )
         if len(incoming) >= MAX_INTERRUPTED:
             raise BusyError(
-                "the receiver has as many interrupted transfers as it keeps",
-                why=f"{len(incoming)} wait for their senders",
-                remedy="cancel the abandoned ones at the receiver",
+                "too many interrupted transfers at the receiver",
+                why=f"{len(incoming)} are waiting for their senders",
+                remedy="cancel abandoned transfers at the receiver",
             )
 
     async def _pull(self, peer: str, message: Pull) -> None:
@@ -156,7 +155,7 @@ class Handlers:
             if not found.ended:
                 return
             if not message.again:
-                await found.wait()  # raises the error that it ended with
+                await found.wait()  # raises the transfer's error
                 return
         now = time.time()
         options = TransferOptions(

@@ -1,4 +1,4 @@
-"""The receiving end of a transfer, over all its attempts; also of one that this node asked for (a pull)."""
+"""The receiving end of a pushed or pulled transfer, across all its attempts."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ from novacron.errors import NovaCronError
 from novacron.retry import Backoff
 
 DEADLINE_GRACE: Final = 5.0
-"""Seconds that a pull waits past its deadline for the sender, which has the same one, to say so."""
+"""How long a pull waits past its deadline for the sender to report the timeout."""
 _FIRST_MAX_PATHS: Final = 64
 
 
@@ -61,13 +61,13 @@ class Incoming(Transfer):
 
     @property
     def reception(self) -> Reception:
-        """The running attempt. Raises LinkLostError if there is none: the sender has to begin again."""
+        """The running attempt; raises LinkLostError if there is none, so the sender retries."""
         if self._reception is None or self.ended:
             raise LinkLostError("the transfer was interrupted at the receiver", why=self.why)
         return self._reception
 
     async def serve(self, message: Message) -> Message | None:
-        """Carry out a request of the sender; returns the answer, if it has any content."""
+        """Handle a request from the sender and return the response, if it has a body."""
         match message:
             case End():
                 async with self._lock:
@@ -82,16 +82,18 @@ class Incoming(Transfer):
         return None
 
     async def begin(self, link: Link, message: Begin) -> Begun:
-        """Start an attempt. Raises NovaCronError: the reason to refuse it."""
+        """Start a receive attempt; raise NovaCronError to refuse it."""
         async with self._lock:
             if self.state == "cancelled":
                 raise TransferCancelledError("the transfer was cancelled at the receiver")
             if self.ended:
-                raise TransferRefusedError(f"the transfer is over at the receiver: {self.state}")
+                raise TransferRefusedError(
+                    f"the transfer has already ended at the receiver: {self.state}"
+                )
             await self._close_attempt()
             self.options = self.options._replace(priority=priority_at(message.priority))
             place, ledger = await trio.to_thread.run_sync(self._open_destination)
-            # Decided once: a directory that the first attempt made must not look like one to go into.
+            # Decide once, so a retry does not nest inside a directory the first attempt created.
             self.record = self.record._replace(prefix=place.name)
             self.destination = place.path
             self._reception = Reception(self, link, place, ledger)
@@ -100,11 +102,11 @@ class Incoming(Transfer):
             self.change("moving")
             await self.save()
             self.context.start(self._watch, link, self._reception)
-            self.log_event(logging.INFO, "goes on" if resumed else "begins")
+            self.log_event(logging.INFO, "resumed" if resumed else "started")
             return Begun(None, "crc32", resumed, shortened(place.path, MAX_PATH_BYTES))
 
     def _open_destination(self) -> tuple[Place, Ledger]:
-        """In a thread."""
+        """Open the destination and the transfer's ledger. Blocks."""
         record, path = self.record, self.options.path
         into = record.into if record.prefix is None else not record.prefix
         place = self._confinement.open_target(path, into=into)
@@ -134,7 +136,7 @@ class Incoming(Transfer):
 
     async def checkpoint(self) -> None:
         async with self._lock:
-            if self._reception is not None:  # otherwise the record is saved, or removed for good
+            if self._reception is not None:  # otherwise the record is already saved or removed
                 await self.save()
 
     async def control(self, action: str, limit_bps: int = 0) -> None:
@@ -152,21 +154,21 @@ class Incoming(Transfer):
                     await self.over.wait()
         async with self._lock:
             if self.state not in ("done", "cancelled"):
-                # The sender does not know, and the record keeps it out when it comes back.
+                # The sender was not notified; the record rejects it if it returns.
                 await self._discard(keep_record=True)
                 self.end("cancelled")
 
     async def expire(self) -> None:
-        """Remove the part files if the transfer was not resumed within ``dwcp.amst.keep_partial``."""
+        """Remove the partial files if not resumed within ``dwcp.amst.keep_partial``."""
         keep = self.context.settings.keep_partial
         age = await trio.to_thread.run_sync(self.context.incoming.age, self.record.id)
         async with self._lock:
             if self.link is None and age > keep:
                 await self._discard(keep_record=False)
-                self.log.info("the partial files of an abandoned transfer were removed")
+                self.log.info("removed the partial files of an abandoned transfer")
                 error = LinkLostError(
-                    "the sender did not go on with the transfer",
-                    why=f"its partial files were kept for {keep:g} s",
+                    "the sender did not resume the transfer",
+                    why=f"the partial files expired after {keep:g} s",
                     key="dwcp.amst.keep_partial",
                 )
                 self.end("failed", error)
@@ -178,7 +180,7 @@ class Incoming(Transfer):
         self.leave_link()
         if reception is not None:
             await reception.close(record=record)
-            if record and self.state != "finishing":  # then the record is about to be removed
+            if record and self.state != "finishing":  # if finishing, it is removed next
                 await self.save()
 
     async def _end(self, message: End) -> None:
@@ -186,7 +188,7 @@ class Incoming(Transfer):
             await self._discard(keep_record=False)
             self.end("cancelled")
         elif message.state == "failed":
-            gave_up = TransferRefusedError("the sender gave the transfer up")
+            gave_up = TransferRefusedError("the sender aborted the transfer")
             await self._fail(error_of(message.trouble, self.peer) if message.trouble else gave_up)
         elif not self.ended:
             self.change("finishing")
@@ -200,17 +202,17 @@ class Incoming(Transfer):
             self.end("done")
 
     async def _fail(self, error: NovaCronError) -> None:
-        """The part files stay, so that an equal request resumes."""
+        """Fail the transfer, keeping partial files so that the same request can resume."""
         if not self.ended:
             await self._close_attempt()
             self.end("failed", error)
             await self.save()
 
     async def _discard(self, *, keep_record: bool) -> None:
-        """Remove the part files and the journals."""
+        """Remove the transfer's partial files and journals."""
         await self._close_attempt(record=False)
         record = self.record._replace(
-            state="cancelled", why="it was cancelled here", finished_at=time.time()
+            state="cancelled", why="cancelled on this node", finished_at=time.time()
         )
 
         def work() -> None:
@@ -235,18 +237,18 @@ class Incoming(Transfer):
                         with place.open_below(path) as below:
                             targets.remove_part(below, self.id)
                     except NovaCronError as exc:
-                        self.log.warning("a partial file stays: %s", exc)
+                        self.log.warning("cannot remove a partial file: %s", exc)
         except NovaCronError as exc:
-            self.log.warning("partial files stay: %s", exc)
+            self.log.warning("cannot remove partial files: %s", exc)
 
 
 class Pulled(Incoming):
-    """A transfer that this node asked for."""
+    """An incoming transfer that this node requested (a pull)."""
 
     async def run(self) -> None:
-        """Ask the peer until it sends, and again after each interruption."""
+        """Request the pull from the peer, retrying after each interruption."""
         error: NovaCronError = DeadlineError(
-            "the transfer was not done by its deadline", remedy="ask again"
+            "the transfer missed its deadline", remedy="request the transfer again"
         )
         with trio.move_on_after(max(0.0, self.seconds_left + DEADLINE_GRACE)):
             try:
@@ -299,6 +301,5 @@ class Pulled(Incoming):
             raise TransferRefusedError(
                 exc.what,
                 why=exc.why,
-                remedy=f"a node of the first release sends {_FIRST_MAX_PATHS} paths at once: ask for fewer, "
-                "or for the directory they are in",
+                remedy=f"a node of the first release accepts at most {_FIRST_MAX_PATHS} paths: request fewer, or their parent directory",
             ) from exc
