@@ -1,8 +1,8 @@
-"""The events of one task, for a client whose position in this node's feed cannot yield them: the task runs on
-another node, or the position is from before a restart.
+"""Synthesises a task's events when this node's feed cannot supply them.
 
-They are made from the task itself and numbered by its ``version``, so a client can resume with them on any node.
-Each holds the task's present state; a client that falls behind skips the states in between.
+That is the case if the task runs on another node or the client's position predates a restart.
+Events are numbered by the task's ``version``, so a client can resume on any node. Each has the
+task's current state; a slow client skips intermediate states.
 """
 
 from __future__ import annotations
@@ -27,9 +27,7 @@ _TASK_ID: Final = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 
 
 class TaskEvents:
-    """Args:
-    owner: The node that has the task; None: this one.
-    """
+    """The events of one task, which runs on the node *owner*, or on this node if that is None."""
 
     def __init__(
         self, orchestration: Orchestration, caller: Caller, id: str, owner: Node | None
@@ -39,15 +37,16 @@ class TaskEvents:
         self._id = id
         self._owner = owner
         self.ended = False
-        """Whether the task had ended when it was read last."""
+        """Whether the task had ended at the last read."""
 
     @classmethod
     async def find(
         cls, orchestration: Orchestration, caller: Caller, request: FollowEvents
     ) -> TaskEvents | None:
-        """None: this node's feed answers *request*, as it does whenever the caller has named the node.
+        """Return the event source for the requested task, or None to use this node's feed.
 
-        Raises VmUnresponsiveError: a node that may have the task cannot be asked.
+        Always None if the caller addressed a specific node. Raises VmUnresponsiveError if a node
+        that may have the task is unreachable.
         """
         id, after = (request.name or "").lower(), request.after
         if request.kind != "task" or caller.here or not _TASK_ID.fullmatch(id):
@@ -61,10 +60,10 @@ class TaskEvents:
         return cls(orchestration, caller, id, None)
 
     async def read(self, after: int | None, wait_seconds: float) -> JsonObject:
-        """As :meth:`Events.read`. Raises NovaCronError: the task's node does not answer."""
+        """Read like :meth:`Events.read`. Raises NovaCronError if the task's node is unreachable."""
         deadline = trio.current_time() + wait_seconds
         task = await self._watch(0, 0.0)
-        # Any other number, such as one of a node's feed, says that the client lacks the present state.
+        # Any other number, such as a feed position, means the client lacks the current state.
         if task["version"] == after and wait_seconds:
             if task["state"] in ENDED:
                 await trio.sleep_until(deadline)

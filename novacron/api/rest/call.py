@@ -1,4 +1,4 @@
-"""One request on its way through the gate, and what the gate does to its stream."""
+"""The state of one HTTP request as it passes the gate, and wrappers for its ASGI streams."""
 
 from __future__ import annotations
 
@@ -13,23 +13,23 @@ from novacron.http.asgi import SECURITY_HEADERS, Message, Receive, Scope, Send, 
 from novacron.security import Principal
 
 LINGER = 1.0
-"""Seconds to go on reading, and dropping, a body that was refused. Closing at once would reset the
-connection, and the reset can overtake the answer that says why (RFC 9112 9.6)."""
+"""How long to read and discard a rejected body. Closing at once would reset the connection, and the
+reset can overtake the error response (RFC 9112 9.6)."""
 LINGER_BYTES = 8 * 1024 * 1024
 
 
 class Disconnected(Exception):
-    """The client left before its request was complete: nobody to answer."""
+    """The client disconnected before its request was complete."""
 
 
 class Call:
-    """A request, its answer so far, and who makes it. The scope is a copy with a state of its own."""
+    """One API request with its caller and response status. It has its own copy of the scope."""
 
     def __init__(self, scope: Scope, send: Send) -> None:
         self._send = send
         self.head: bool = scope["method"] == "HEAD"
         self.method: str = "GET" if self.head else scope["method"]
-        # A copy: the server below tells a HEAD by its own.
+        # Copied because the HTTP server detects HEAD from its own scope.
         self.scope: Scope = {**scope, "method": self.method}
         self.scope["state"] = dict(scope.get("state") or {})
         client = scope.get("client")
@@ -37,18 +37,18 @@ class Call:
         self.id = secrets.token_hex(8)
         self.scope["state"]["request_id"] = self.id
         self.route = ""
-        """The template of its path, once the caller is known and within its rate."""
+        """The path template; set after authentication and rate limiting."""
         parent = spans.parent_in(find_header(scope["headers"], b"traceparent"))
         self.span = spans.begin(self.method, "server", parent)
         self.principal: Principal | None = None
         self.caller: Caller | None = None
-        """Once the call is let through."""
+        """Set once the call is authorised."""
         self.status: int | None = None
-        """The status of the answer, once it has begun."""
+        """Set once the response has started."""
         self.reading = False
         self.by_cookie = False
         self.operation: Operation | None = None
-        """Once the route of a REST call is found."""
+        """Set once a REST call is routed."""
         self.dry_run = False
 
     async def send(self, message: Message) -> None:
@@ -69,7 +69,7 @@ class Call:
     def describe_span(self) -> None:
         if (span := self.span) is None:
             return
-        # Strangers do not get to fill the collector.
+        # Unauthenticated calls must not flood the trace collector.
         span.sampled &= bool(self.route)
         span.name = f"{self.method} {self.route}"
         span.note(request=self.id, caller=str(self.caller or ""))
@@ -85,7 +85,7 @@ class Call:
 
 
 def replay(body: bytes, receive: Receive) -> Receive:
-    """A ``receive`` that gives *body* once, then what the connection says."""
+    """Return an ASGI ``receive`` that yields *body* once, then delegates to *receive*."""
     given = False
 
     async def replayed() -> Message:
@@ -99,7 +99,7 @@ def replay(body: bytes, receive: Receive) -> Receive:
 
 
 def lingering(send: Send, receive: Receive) -> Send:
-    """A ``send`` that, between the last byte of an answer and its end, drops what still comes."""
+    """Return an ASGI ``send`` that discards the unread request body before ending the response."""
 
     async def send_then_drop(message: Message) -> None:
         if message["type"] != "http.response.body" or message.get("more_body", False):

@@ -1,7 +1,7 @@
-"""The gate that every call passes: authentication, rate limit, role check, size limit, deadline, audit.
+"""The gate for all calls: authentication, rate limit, role check, size limit, deadline, audit.
 
-In this order, because each step costs more than the one before: the caller is identified, counted,
-matched to a route and its rule, and only then is a byte of its body read.
+The steps run in order of increasing cost: the body is read only after the caller is authenticated,
+rate-limited and authorised for the route.
 """
 
 from __future__ import annotations
@@ -60,31 +60,22 @@ SESSION = PREFIX + "/session"
 """Where browsers log in and out."""
 
 DENIAL_COST = 10.0
-"""Tokens a denied call takes from its address: guessing is answered ten times slower than work."""
+"""Charged to the address of a denied call, so guessing is ten times slower than valid use."""
 
 OUTCOME_TIMEOUT = 2.0
-"""Seconds to record how a change ended, also when its deadline has passed or the node stops."""
+"""For recording the outcome of a change, even after its deadline or during shutdown."""
 
-FOREIGN_SITE_REMEDY = (
-    "open it from a page of this node; a reverse proxy must pass the Host header with its port, "
-    "or send X-Forwarded-Host from an address in api.trusted_proxies"
-)
+FOREIGN_SITE_REMEDY = "use a page served by this node; a reverse proxy must pass the Host header with its port, or send X-Forwarded-Host from an address in api.trusted_proxies"
 
-_denied = observe.Counter(
-    "novacron_api_denied_total", "Calls that were denied, by reason.", ("reason",)
-)
+_denied = observe.Counter("novacron_api_denied_total", "Denied API calls, by reason.", ("reason",))
 _incidents = observe.Counter(
-    "novacron_api_incidents_total", "Calls that ended in an unexpected error."
+    "novacron_api_incidents_total", "API calls that failed with an unexpected error."
 )
 
 
 class Gate:
-    """The interface as an ASGI application.
-
-    Args:
-      router: Finds the operation of a call first, so that it is judged before it is read.
-      request_timeout: Seconds a call may take, body and answer included.
-    """
+    """The API as an ASGI application. *request_timeout* is the seconds allowed per call, including
+    its body and response."""
 
     def __init__(
         self,
@@ -105,7 +96,7 @@ class Gate:
 
     @cached_property
     def streams(self) -> Streams:
-        # Here: no boot needs it.
+        # Imported lazily to keep boot fast.
         from novacron.api.websocket.streams import Streams
 
         return Streams(self._services)
@@ -131,7 +122,7 @@ class Gate:
     async def _answer(self, call: Call, receive: Receive) -> None:
         try:
             with trio.move_on_after(self.request_timeout) as deadline:
-                # Calls that are meant to take long put it off.
+                # Long-running calls extend the deadline.
                 call.scope["state"]["deadline"] = deadline
                 if not await self._before_login(call):
                     await self._pass(call, receive)
@@ -145,7 +136,7 @@ class Gate:
             await self._incident(call, exc)
 
     async def _before_login(self, call: Call) -> bool:
-        """Answer what a browser needs to show the login; whether the call was for that."""
+        """Serve the web page and session status, which need no login; return whether it did."""
         path = call.scope["path"]
         if call.method == "GET" and path == SESSION:
             await self._sessions.tell(call.scope, call.send)
@@ -161,25 +152,25 @@ class Gate:
         except UnauthenticatedError as exc:
             if call.by_cookie:
                 self._sessions.end(call.scope)
-            # Before the caller is told to slow down: what it tried it has tried, and the log has a
-            # budget of its own for callers that go on.
+            # Audit before rate limiting: the attempt was made either way, and the audit log has its
+            # own limit for repeated denials.
             await self._record_denial(call, "api.call", exc.code, exc.why)
             self._count(call)
             _denied.inc("unauthenticated")
             raise
         except RateLimitedError as exc:
-            # Its address has had too many tokens looked up that nobody knows.
+            # This address has caused too many lookups of unknown tokens.
             await self._record_denial(call, "api.call", exc.code, exc.why)
             _denied.inc("rate")
             raise
         self._count(call)
         if named := find_header(call.scope["headers"], b"novacron-node"):
-            # One spelling from here on, also for the audit log.
+            # Normalise to the path form, also for the audit log.
             call.scope["path"] = with_node(PREFIX, call.scope["path"], named.decode("latin-1"))
         node, path = directed(PREFIX, call.scope["path"])
         call.scope["state"]["node"] = node
         stream = self._stream(call, path)
-        # A call by gRPC brings what finds its route.
+        # A gRPC call supplies its own routing function.
         route = call.scope["state"].pop("route", self._route)
         template, action, app = stream or route(call, path)
         decision = decide(call.principal, action)
@@ -188,9 +179,9 @@ class Gate:
         if decision.allowed:
             why = ""
             if (stream or call.by_cookie) and (site := self._foreign_site(call, bool(stream))):
-                # Browsers let any page open a WebSocket anywhere, with whatever they know of the user;
-                # and to SameSite, another port of this host is the same site.
-                why, remedy = f"a page of {site} asks for it", FOREIGN_SITE_REMEDY
+                # Browsers let any page open a WebSocket with the user's cookies, and SameSite
+                # treats another port of this host as the same site.
+                why, remedy = f"cross-site request from {site}", FOREIGN_SITE_REMEDY
         if why:
             _denied.inc("forbidden")
             error = ForbiddenError(
@@ -210,14 +201,14 @@ class Gate:
         call.caller = Caller(call.principal, private=is_encrypted(call.scope))
         call.scope["state"]["caller"] = call.caller
         if stream or call.scope["state"].get("lasts"):
-            # For streams alone: it makes a cycle, which only the garbage collector frees.
+            # Only for streams: this creates a reference cycle that needs the garbage collector.
             call.scope["state"]["authenticate"] = partial(self._authenticate, call)
         if RULES[action].changes:
             await self._change(call, action, app, receive)
         else:
             await app(call.scope, receive, call.send)
             if call.status == 403:
-                # The handler asked again, once it knew what the call is about.
+                # The handler denied access to a specific resource.
                 _denied.inc("resource")
                 await self._record_denial(call, action, ForbiddenError.code, "")
 
@@ -232,8 +223,8 @@ class Gate:
             scheme, _, secret = header.decode("latin-1").partition(" ")
             if scheme.lower() != "bearer":
                 raise UnauthenticatedError(
-                    "the call cannot be authenticated",
-                    why="the Authorization header is not of the scheme Bearer",
+                    "authentication failed",
+                    why="the Authorization header does not use the Bearer scheme",
                     remedy="send Authorization: Bearer TOKEN",
                 )
             if secret.startswith("ncj_"):
@@ -245,35 +236,36 @@ class Gate:
                     principal = await shared.authenticate(secret.strip(), call.source)
             if principal is None:
                 raise UnauthenticatedError(
-                    "the call cannot be authenticated",
+                    "authentication failed",
                     why="the token is unknown, has expired or was revoked",
-                    remedy="make one with `novacron token create`",
+                    remedy="create a token with `novacron token create`",
                 )
             return principal
         certificate: bytes | None = call.scope["state"].get("client_certificate")
         if certificate is not None:
             if is_proxied(call.scope):
-                # The certificate is the proxy's: it would give a node's rights to all of its clients.
+                # The certificate is the proxy's: accepting it would give all its clients node
+                # rights.
                 raise UnauthenticatedError(
-                    "the call cannot be authenticated",
-                    why="a client certificate does not count through a reverse proxy",
+                    "authentication failed",
+                    why="client certificates are not accepted through a reverse proxy",
                     remedy="send Authorization: Bearer TOKEN, or connect directly from an address "
                     "that is not in api.trusted_proxies",
                 )
             try:
-                # In a thread: the first one imports the X.509 library.
+                # In a thread: the first call imports the X.509 library.
                 peer = await trio.to_thread.run_sync(
                     self._security.certificates.identify, certificate
                 )
             except DeniedError as exc:
                 raise UnauthenticatedError(
-                    "the call cannot be authenticated", why=f"its certificate: {exc.why}"
+                    "authentication failed", why=f"client certificate rejected: {exc.why}"
                 ) from exc
             return Principal("certificate", peer.node_id, Role.NODE)
         raise UnauthenticatedError(
-            "the call cannot be authenticated",
-            why="it has neither a token nor a client certificate",
-            remedy="send Authorization: Bearer TOKEN; `novacron token create` makes one",
+            "authentication failed",
+            why="the request has neither a token nor a client certificate",
+            remedy="send Authorization: Bearer TOKEN; create a token with `novacron token create`",
         )
 
     async def _authenticate_joining(self, secret: str, source: str) -> Principal:
@@ -291,11 +283,7 @@ class Gate:
         return foreign_site(scope, login_origin, is_download=is_download)
 
     def _count(self, call: Call) -> None:
-        """Take from the caller's bucket.
-
-        Raises:
-          RateLimitedError: it is empty.
-        """
+        """Charge the caller's token bucket, or raise RateLimitedError if it is empty."""
         now = trio.current_time()
         if call.principal is None:
             key, cost = address_key(call.source), DENIAL_COST
@@ -305,9 +293,9 @@ class Gate:
         if wait > 0:
             _denied.inc("rate")
             raise RateLimitedError(
-                "too many calls",
-                why=f"the limit is {self._buckets.rate:g} a second and {self._buckets.burst} at once",
-                remedy="wait as long as Retry-After says",
+                "too many requests",
+                why=f"the rate limit is {self._buckets.rate:g} per second with a burst of {self._buckets.burst}",
+                remedy="retry after the time given in the Retry-After header",
                 key="api.rate_limit",
                 retry_after=wait,
             )
@@ -315,9 +303,9 @@ class Gate:
     # --- Routes ----------------------------------------------------------------------------------
 
     def _stream(self, call: Call, path: str) -> tuple[str, str, AsgiApp] | None:
-        """As :meth:`_route`, for a call that opens a stream, or sends or fetches a file as a body."""
+        """Route a WebSocket, upload or download request; return None for any other request."""
         opens = call.method == "GET" and wants_websocket(call.scope["headers"])
-        # By the path's end, so that no other GET pays for the search. A HEAD must export nothing.
+        # Check the suffix first, so other GETs skip the lookup. A HEAD must not start an export.
         downloads = path.endswith("/export") and call.method == "GET" and not call.head
         if not opens and not downloads and call.method != "PUT":
             return None
@@ -335,7 +323,8 @@ class Gate:
         except RouteNotFoundError:
             if self.streams.find(PREFIX, path):
                 raise UpgradeRequiredError(
-                    f"{path[:200]} is a stream", remedy="open it as a WebSocket"
+                    f"{path[:200]} requires a WebSocket upgrade",
+                    remedy="connect with a WebSocket client",
                 ) from None
             raise
         call.operation, call.dry_run = operation, operation.dry_run == "always"
@@ -345,8 +334,8 @@ class Gate:
     # --- Audit log -------------------------------------------------------------------------------
 
     async def _change(self, call: Call, action: str, app: AsgiApp, receive: Receive) -> None:
-        # Before, so that no change is without a record; with audit_on_failure: stop this raises
-        # and the change is not made.
+        # Audit first, so no change goes unrecorded; with audit_on_failure: stop, a failure here
+        # prevents the change.
         await self._audit(call, action, "started")
         outcome = "failure"
         try:
@@ -361,8 +350,8 @@ class Gate:
                 try:
                     await self._audit(call, action, outcome)
                 except NovaCronError as exc:
-                    # The change is made and its beginning recorded: refusing it now would be a lie.
-                    log.error("the outcome of a call is not in the audit log: %s", exc)
+                    # The change has been made and its start audited, so do not report a failure.
+                    log.error("cannot write the outcome of a call to the audit log: %s", exc)
 
     async def _record_denial(self, call: Call, action: str, reason: str, why: str) -> None:
         try:
@@ -380,8 +369,8 @@ class Gate:
                 },
             )
         except NovaCronError as exc:
-            # It is denied either way.
-            log.error("a denied call is not in the audit log: %s", exc)
+            # The call is denied regardless.
+            log.error("cannot write a denied call to the audit log: %s", exc)
 
     async def _audit(self, call: Call, action: str, outcome: str) -> None:
         await self._security.audit.append(
@@ -401,14 +390,14 @@ class Gate:
         )
 
     def _token_name(self, call: Call) -> dict[str, str]:
-        """For a token of this node alone: no other node can look its name up."""
+        """Return a node token's name for the audit log, since other nodes cannot look it up."""
         token = self._security.tokens.find(call.principal.name) if call.principal else None
         return {"token_name": token.name} if token else {}
 
     # --- Size of the body ------------------------------------------------------------------------
 
     async def _read_body(self, call: Call, receive: Receive) -> bytes:
-        """The whole body, refused while it is read once it is above the limit."""
+        """Read the whole request body, failing as soon as it exceeds the size limit."""
         limit = self.max_request_bytes
         length = find_header(call.scope["headers"], b"content-length")
         # h11 has checked that it is a number.
@@ -428,7 +417,7 @@ class Gate:
                 return bytes(received)
 
     def _parts(self, call: Call, receive: Receive) -> Receive:
-        """A ``receive`` for a body of any size: it is as long as parts of it come."""
+        """Return a ``receive`` for a body of any size, with a timeout on each chunk."""
         call.reading = True
 
         async def received() -> Message:
@@ -444,17 +433,17 @@ class Gate:
     def _too_large(self) -> BodyTooLargeError:
         return BodyTooLargeError(
             "the request is too large",
-            why=f"a body may have {self.max_request_bytes} bytes",
+            why=f"the body is limited to {self.max_request_bytes} bytes",
             key="api.max_request_bytes",
         )
 
     # --- Failures --------------------------------------------------------------------------------
 
     def _late(self, call: Call) -> NovaCronError:
-        why = f"a call may take {self.request_timeout:g} s"
+        why = f"the time limit is {self.request_timeout:g} s"
         if call.reading:
-            return SlowBodyError("the request's body did not arrive in time", why=why)
-        return DeadlineError("the call took too long", why=why, key="api.request_timeout")
+            return SlowBodyError("timed out reading the request body", why=why)
+        return DeadlineError("the request timed out", why=why, key="api.request_timeout")
 
     async def _refuse(self, call: Call, error: NovaCronError, receive: Receive) -> None:
         if status_of(error) == 500:
@@ -482,7 +471,7 @@ class Gate:
 
 
 def _fields(body: bytes) -> JsonObject:
-    """Of a JSON body; none if it is malformed, which its operation reports."""
+    """Return the fields of a JSON body, or {} if it is malformed; validation reports that later."""
     try:
         fields = json.loads(body)
     except (ValueError, RecursionError):
@@ -495,7 +484,7 @@ def _actor(call: Call) -> str:
 
 
 def _user(call: Call) -> dict[str, str]:
-    """The person behind the token, as the client names them."""
+    """Return the user name from the ``Novacron-User`` header, as audit details."""
     named = find_header(call.scope["headers"], b"novacron-user")
     return {"user": unquote(named.decode("latin-1"))[:100]} if named else {}
 

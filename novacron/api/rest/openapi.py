@@ -1,5 +1,5 @@
-"""The table of operations as an OpenAPI document: the source of the reference, and of what
-:mod:`~novacron.api.rest.served_openapi` serves. Made when somebody asks for it, not at boot."""
+"""Builds the OpenAPI document on demand, for the reference and for
+:mod:`~novacron.api.rest.served_openapi`."""
 
 from __future__ import annotations
 
@@ -21,13 +21,13 @@ if TYPE_CHECKING:
 REFERENCE = "#/components/schemas/{model}"
 
 DESCRIPTION = """\
-The interface of one NovaCron node. Every call but the three probes needs a token
-(`Authorization: Bearer …`, made with `novacron token create`) or a node's client certificate.
-A call about a machine or a task may be made to any node, whichever has it; `{vm}` may also be
-NAME@NODE. Where a call takes the header `Novacron-Node`, that names the node that is to answer.
+The API of one NovaCron node. Every call except the three probes requires a token
+(`Authorization: Bearer …`, created with `novacron token create`) or a node's client certificate.
+A call about a VM or task can be sent to any node and is forwarded as needed; `{vm}` may also be
+NAME@NODE. Where a call accepts the header `Novacron-Node`, it selects the node that handles the call.
 Errors are problem documents (RFC 9457).
 OpenAPI cannot describe WebSockets: `/api/v1/vms/{vm}/console`, `/api/v1/vms/{vm}/screen`,
-`/api/v1/vms/{vm}/port/{port}` and the feed at `/api/v1/events`. `x-novacron.streams` has their parameters."""
+`/api/v1/vms/{vm}/port/{port}` and the event stream `/api/v1/events`. See `x-novacron.streams` for their parameters."""
 
 PROBLEM = {
     "type": "object",
@@ -37,15 +37,15 @@ PROBLEM = {
         "title": {"type": "string"},
         "status": {"type": "integer"},
         "detail": {"type": "string"},
-        "instance": {"type": "string", "description": "The call, as in X-Request-Id."},
-        "code": {"type": "string", "description": "Stable; what programs decide on."},
+        "instance": {"type": "string", "description": "The request id, as in X-Request-Id."},
+        "code": {"type": "string", "description": "Stable error code, for use by programs."},
         "remedy": {"type": "string"},
         "outcome": {"type": "string", "description": "`unknown`: a change may have been made."},
         "key": {"type": "string", "description": "The configuration key concerned."},
-        "incident": {"type": "string", "description": "What to search the node's log for."},
+        "incident": {"type": "string", "description": "The id to search for in the node's log."},
         "errors": {
             "type": "array",
-            "description": "The faults of an invalid request.",
+            "description": "The validation errors of an invalid request.",
             "items": {
                 "type": "object",
                 "properties": {"where": {"type": "string"}, "message": {"type": "string"}},
@@ -57,8 +57,8 @@ PROBLEM = {
 
 
 def document(operations: Iterable[Operation]) -> dict[str, Any]:
-    """*operations*, with the schemas of what they take and answer."""
-    # Here: it describes its own rows with what is below.
+    """Build the OpenAPI document for *operations*, with request and response schemas."""
+    # Imported here to avoid an import cycle.
     from novacron.api.websocket.streams import Streams
 
     schemas: dict[str, Any] = {"Problem": PROBLEM}
@@ -85,7 +85,7 @@ def document(operations: Iterable[Operation]) -> dict[str, Any]:
 
 
 def parameters(record: type[BaseModel], in_path: Container[str]) -> list[dict[str, Any]]:
-    """The fields of *record* as parameters of OpenAPI, in the path or in the query."""
+    """Return the fields of *record* as OpenAPI path or query parameters."""
     schema = record.model_json_schema(ref_template=REFERENCE)
     return [
         _parameter(name, of, schema, name in in_path)
@@ -94,7 +94,7 @@ def parameters(record: type[BaseModel], in_path: Container[str]) -> list[dict[st
 
 
 def _described(operation: Operation, schemas: dict[str, Any]) -> dict[str, Any]:
-    """*operation*; the schemas that it refers to are added to *schemas*."""
+    """Return the OpenAPI description of *operation*, adding its schemas to *schemas*."""
     name, rule = operation.request, RULES[operation.action]
     _, made = models_json_schema(
         [(operation.request_record(), "validation"), (operation.answer_record(), "serialization")],
@@ -109,7 +109,7 @@ def _described(operation: Operation, schemas: dict[str, Any]) -> dict[str, Any]:
         "parameters": _parameters(operation, asked),
         "responses": {
             str(operation.status): {
-                "description": "A task goes on" if operation.status == 202 else "Done",
+                "description": "Task started" if operation.status == 202 else "Success",
                 "content": json_content(operation.answer),
             },
             "default": {
@@ -158,7 +158,7 @@ def _parameter(
 
 
 def _body(operation: Operation, asked: dict[str, Any]) -> dict[str, Any] | None:
-    """The schema of the body: what the path does not hold; None: there is nothing left."""
+    """Return the request schema without its path fields, or None if no fields remain."""
     properties = {
         name: schema
         for name, schema in asked.get("properties", {}).items()

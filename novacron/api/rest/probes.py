@@ -1,7 +1,6 @@
-"""The three probes, and what stands in front of the interface.
+"""The liveness, readiness and startup probes, and the API's outermost ASGI application.
 
-They answer without authentication, and cost a comparison. They say no more than a load balancer needs:
-names of components are for those who may ask for them.
+Probes are cheap and unauthenticated, so they reveal only what a load balancer needs.
 """
 
 from __future__ import annotations
@@ -31,7 +30,7 @@ GRPC = (b"application/grpc", b"application/grpc+proto")
 
 
 class Front:
-    """Answers the probes itself and hands everything else to *inner*."""
+    """Serves the probes, and passes all other requests to gRPC or to *inner*."""
 
     def __init__(self, node: NodeView, inner: Gate) -> None:
         self._node = node
@@ -39,7 +38,7 @@ class Front:
         self._grpc: AsgiApp | None = None
         self.reverse_proxy: ReverseProxy | None = None
         self.draining = False
-        """Set when the API stops accepting: not ready, whatever the node says."""
+        """Set during shutdown, so that the readiness probe fails regardless of the node's state."""
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] != "http":
@@ -59,7 +58,7 @@ class Front:
             await self._inner(scope, receive, send)
 
     async def _load_grpc(self) -> AsgiApp:
-        """With the first call, and in a thread: no boot needs Protocol Buffers."""
+        """Import the gRPC service on first use, in a thread, to keep protobuf out of boot."""
         service = await trio.to_thread.run_sync(import_module, "novacron.api.grpc.service")
         self._grpc = self._grpc or service.Grpc(self._inner, self.verdict)
         return self._grpc
@@ -70,7 +69,7 @@ class Front:
                 send,
                 405,
                 "Method Not Allowed",
-                "probes are read with GET",
+                "probes accept only GET and HEAD",
                 code="api.method",
                 headers=[(b"allow", b"GET, HEAD")],
             )
@@ -79,13 +78,13 @@ class Front:
         await respond_json(send, 200 if passed else 503, {"state": state})
 
     def verdict(self, path: str) -> tuple[bool, str]:
-        """Whether the probe at *path* passes, and the state it reports."""
+        """Return whether the probe at *path* passes, and the state that it reports."""
         node = self._node
         if path == "/livez":
             return (True, "alive") if node.alive() else (False, "dead")
         state = node.state
         if path == "/startupz":
-            # READY was reached once; what became of the node since is the other probes' matter.
+            # Passes once READY was reached; the other probes cover later states.
             return node.ready_seconds is not None, state.value
         if self.draining:
             return False, NodeState.STOPPING.value

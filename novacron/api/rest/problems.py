@@ -1,4 +1,4 @@
-"""Errors to HTTP answers: the one table, and the problem documents (RFC 9457) made from it."""
+"""Maps errors to HTTP statuses and problem documents (RFC 9457)."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ STATUS: tuple[tuple[type[NovaCronError], int], ...] = (
     (DeniedError, 403),
     (NotFoundError, 404),
     (ConflictError, 409),
-    # After those three: where an error is invalid input as well, they say more.
+    # After the three above, which are more specific if an error is also InvalidError.
     (InvalidError, 422),
     (LimitError, 429),
     (UnansweredError, 503),
@@ -49,11 +49,11 @@ STATUS: tuple[tuple[type[NovaCronError], int], ...] = (
     (RemoteProtocolError, 502),
     (LocalProtocolError, 500),
 )
-"""The first class that fits decides. The first five are what HTTP has finer words for than the
-axis "what the caller can do", whose classes follow; an error on none of them is ours: 500."""
+"""The first matching class wins. The first five have a more specific HTTP status than their
+category; an error that matches none is an internal error (500)."""
 
 RETRY_AFTER = 1
-"""Seconds a client is told to wait after 503: transient failures here are restarts and locks."""
+"""Sent with 503. Short, because transient failures here are restarts and locks."""
 
 
 class Problem(Record):
@@ -80,15 +80,15 @@ def status_of(error: NovaCronError) -> int:
 
 
 def problem_of(error: NovaCronError) -> Problem:
-    """The answer to a call that failed with *error*; not for one that maps to 500."""
+    """Return the HTTP problem document for *error*, which must not map to 500."""
     status = status_of(error)
-    # The database and the cluster's state say it by the code, which also survives forwarding.
+    # The database and cluster state signal this by error code, which survives forwarding.
     in_doubt = isinstance(error, UnansweredError) or error.code.endswith(".outcome_unknown")
     headers: list[tuple[bytes, bytes]] = []
     if isinstance(error, UnauthenticatedError):
         headers.append((b"www-authenticate", b'Bearer realm="novacron"'))
     elif isinstance(error, RateLimitedError):
-        # Rounded up: a client that comes back early is refused again.
+        # Rounded up: a client that retries early is refused again.
         headers.append((b"retry-after", b"%d" % max(1, -int(-error.retry_after // 1))))
     elif isinstance(error, MethodError):
         headers.append((b"allow", error.allowed.encode()))
@@ -119,11 +119,11 @@ def problem_of(error: NovaCronError) -> Problem:
 
 
 def incident_of(request_id: str) -> Problem:
-    """The answer to a call that ran into a fault of ours: nothing of it but where to look."""
+    """Return the problem document for an internal error, which reveals only the incident id."""
     return Problem(
         500,
         "Internal Server Error",
-        f"an unexpected error; the node's log has it as incident {request_id}",
+        f"an unexpected error; see incident {request_id} in the node's log",
         {"code": "api.incident", "incident": request_id},
         [],
     )

@@ -1,4 +1,4 @@
-"""The table of operations as calls by HTTP: which one a call is, and its answer."""
+"""Routes HTTP requests to operations, locally or on another node."""
 
 from __future__ import annotations
 
@@ -27,16 +27,12 @@ if TYPE_CHECKING:
 
 PREFIX = "/api/v1"
 READ_PATIENCE_SECONDS = 4.0
-"""How long a VM's node may take before the VM is shown as the cluster has it on record."""
+"""How long to wait for a VM's node before falling back to the VM's record in the cluster state."""
 _JSON = json.JSONEncoder(allow_nan=False, separators=(",", ":"))
 
 
 class Router:
-    """Every operation of a node.
-
-    Raises:
-      PolicyError: an operation declares no role; the release is broken.
-    """
+    """Routes calls to operations. Raises PolicyError if an operation has no access rule."""
 
     def __init__(self, services: Services) -> None:
         self._services = services
@@ -59,11 +55,9 @@ class Router:
             self._by_first_part.setdefault(operation.path.split("/")[1], []).append(operation)
 
     def find(self, method: str, path: str) -> tuple[Operation, dict[str, str]]:
-        """The operation, and what the path holds.
+        """Return the operation for *method* and *path*, and its path parameters.
 
-        Raises:
-          MethodError: the path is served, with other methods.
-          RouteNotFoundError: nothing is served there.
+        Raises MethodError if only the method is wrong, otherwise RouteNotFoundError.
         """
         allowed: set[str] = set()
         first = path.removeprefix(PREFIX + "/").partition("/")[0]
@@ -75,12 +69,14 @@ class Router:
                 allowed.add(operation.method)
         if not allowed:
             raise RouteNotFoundError(
-                f"there is nothing at {path[:200]}",
-                remedy="/api/v1/openapi.json lists what there is",
+                f"no route matches {path[:200]}",
+                remedy="see /api/v1/openapi.json for the available routes",
             )
         if "GET" in allowed:
             allowed.add("HEAD")
-        raise MethodError(f"{path} does not take {method[:16]}", allowed=", ".join(sorted(allowed)))
+        raise MethodError(
+            f"method {method[:16]} is not allowed for {path}", allowed=", ".join(sorted(allowed))
+        )
 
     async def answer(
         self,
@@ -90,14 +86,14 @@ class Router:
         receive: Receive,
         send: Send,
     ) -> None:
-        """Do what a call asks for, and answer it. Raises what is a fault of ours."""
-        # Here: it imports records, which no boot needs.
+        """Validate a request, run its operation and send the response. Internal errors propagate."""
+        # Imported lazily to keep boot fast.
         from novacron.api.rest.validation import read
 
         state = scope["state"]
         try:
             query = parse_qsl(scope["query_string"].decode("latin-1"), keep_blank_values=True)
-            # The gate has read it, in one piece.
+            # The gate has already read the whole body.
             body: bytes = (await receive())["body"]
             in_path, node = named_node(in_path, state.get("node", ""))
             check_node(operation, node)
@@ -114,7 +110,7 @@ class Router:
     async def perform(
         self, operation: Operation, request: Any, node: str, state: dict[str, Any]
     ) -> JsonObject:
-        """The answer to a call that the gate has let through, from this node or the one it is about."""
+        """Run an authorised operation on this node or its target node, and return the result."""
         caller: Caller = state["caller"]
         handler = operation.handler
         if operation.orchestrated or node:
@@ -129,15 +125,15 @@ class Router:
     async def _placed(
         self, operation: Operation, caller: Caller, request: Any, node: str
     ) -> Handler:
-        """The operation's own handler, or one that forwards to the node which the call is about."""
+        """Return the local handler, or one that forwards the call to its target node."""
         orchestration = self._services.orchestration
         if orchestration is None or not orchestration.available:
             if not operation.orchestrated:
-                # Its own handler would pass this node's answer off as another's.
+                # The local handler would return this node's data as if it were the target's.
                 raise NotHereError(
                     "this node cannot forward calls",
-                    why="its component orchestration does not serve",
-                    remedy="ask the other node itself",
+                    why="the orchestration component is not running",
+                    remedy="send the request directly to the target node",
                 )
             return operation.handler
         forwarder = orchestration.forwarder
@@ -149,7 +145,7 @@ class Router:
             by_id = request.model_copy(update={"vm": id})
             return lambda caller, request: operation.handler(caller, by_id)
 
-        # Only such a call can be about a VM whose node is down; others must not pay for the search.
+        # Only these calls can refer to a VM whose node is down; others skip the lookup.
         doubtful = vm and (node or not orchestration.machines.has(vm))
         if doubtful and (id := await stranded.find(vm, node)):
             return from_catalog(id)
@@ -165,7 +161,7 @@ class Router:
             )
 
         async def read(caller: Caller, request: Any) -> JsonObject:
-            # The session of a host that has lost power lingers.
+            # The session with a host that lost power stays open for a while.
             with trio.move_on_after(READ_PATIENCE_SECONDS):
                 return await ask(caller, request)
             id = await stranded.find(vm, node, live_first=False)
@@ -174,7 +170,7 @@ class Router:
         return read if operation.name == "vm.read" else ask
 
     async def _describe(self, caller: Caller, request: requests.Nothing) -> JsonObject:
-        """This interface as an OpenAPI 3.1 document."""
+        """Get the OpenAPI 3.1 document of this API."""
         path_prefix = self._services.configuration.loaded.settings.api.path_prefix
 
         def describe() -> JsonObject:
@@ -182,49 +178,44 @@ class Router:
 
             return served_document(self.operations, path_prefix)
 
-        # It takes most of a second.
+        # In a thread: this takes almost a second.
         return await trio.to_thread.run_sync(describe, limiter=self._describing)
 
 
 def check_node(operation: Operation, node: str) -> None:
-    """Raises RouteNotFoundError: the caller names a *node* for what only this one can answer."""
+    """Raise RouteNotFoundError if a *node* is given but *operation* cannot be forwarded."""
     if node and not operation.forwardable:
         raise RouteNotFoundError(
-            f"{operation.name} is not passed on to other nodes",
-            remedy="ask that node itself, with its own token",
+            f"{operation.name} cannot be forwarded to other nodes",
+            remedy="send the request directly to that node, with a token that is valid there",
         )
 
 
 def check_policy(operations: Iterable[Operation]) -> None:
-    """Hold *operations* against the table of roles.
-
-    Raises:
-      PolicyError: nobody may do one, or the two disagree on whether it changes anything.
-    """
+    """Raise PolicyError unless each operation has an access rule consistent with its method."""
     for operation in operations:
         rule = RULES.get(operation.action)
         if rule is None:
             raise PolicyError(
-                f"no rule says who may do {operation.action}, which is what {operation.name} does",
-                remedy="add it to novacron/security/access/policy.py",
+                f"operation {operation.name} has no access rule for its action {operation.action}",
+                remedy="add a rule to novacron/security/access/policy.py",
             )
         if operation.gathered and rule.changes:
             raise PolicyError(
-                f"{operation.name} changes something, and so may not be gathered by other nodes",
-                remedy="remove `gathered` from it",
+                f"operation {operation.name} makes changes, so it cannot be `gathered`",
+                remedy="remove `gathered` from the operation",
             )
         if (operation.method == "GET") == rule.changes:
             raise PolicyError(
-                f"the rule of {operation.action} and {operation.name} disagree on whether it changes"
-                " anything",
-                remedy="name an action that changes something exactly for the methods that do",
+                f"the rule {operation.action} and the HTTP method of {operation.name} disagree on whether it makes changes",
+                remedy="use a rule with changes=True for every method except GET",
             )
 
 
 async def _unless_stopping(
     handler: Handler, caller: Caller, request: Any, stopping: Stopping
 ) -> JsonObject:
-    """Answer a call that waits for something at once when the node stops."""
+    """Run a long-polling handler, but respond immediately if the node shuts down."""
     answer: JsonObject | None = None
     with stopping.interrupts():
         answer = await handler(caller, request)

@@ -1,7 +1,7 @@
-"""The OpenAPI document as a node serves it, for generators of clients.
+"""The OpenAPI document that a node serves, for client generators.
 
-It adds to the description of the table of operations what no record of a request says: uploads and downloads,
-probes and logins, headers, the proxy's path, and the spellings that the router accepts before validation.
+It adds what the request records do not describe: uploads and downloads, probes and logins, headers,
+the proxy's path prefix, and the input forms that the router accepts before validation.
 """
 
 from __future__ import annotations
@@ -32,29 +32,29 @@ _VM_AT_NODE: Final = (
 )
 
 _HEADERS: Final = {
-    "Novacron-Node": "Name or id of the node that is to answer; the same as `/nodes/NODE` after `/api/v1`.",
-    "Novacron-User": "The person behind the token, percent-encoded, for the audit log.",
+    "Novacron-Node": "Name or id of the node that handles the call; the same as `/nodes/NODE` after `/api/v1`.",
+    "Novacron-User": "The person using the token, percent-encoded, for the audit log.",
     "traceparent": "The caller's trace (W3C Trace Context).",
 }
 _PROBES: Final = {
-    "/livez": ("probe.live", "Whether the node is alive. After 503, restart it."),
-    "/readyz": ("probe.ready", "Whether the node takes work; a degraded one does."),
-    "/startupz": ("probe.startup", "Whether the node has finished its boot."),
+    "/livez": ("probe.live", "Whether the node is alive. On 503, restart the node."),
+    "/readyz": ("probe.ready", "Whether the node accepts requests; a degraded node does."),
+    "/startupz": ("probe.startup", "Whether the node has finished booting."),
 }
 _SESSION_CALLS: Final = {
-    "get": ("session.read", "Whether the browser's cookie is that of a login."),
-    "post": ("session.open", "Log a browser in: the answer sets a cookie in place of the token."),
+    "get": ("session.read", "Whether the browser's cookie belongs to a valid session."),
+    "post": ("session.open", "Log a browser in: the response sets a cookie to replace the token."),
     "delete": ("session.close", "Log a browser out."),
 }
 _SCHEMAS: Final = {
     "Probe": ("The result of a probe.", "state", "string"),
     "Session": ("Whether a browser is logged in.", "open", "boolean"),
 }
-"""Description, and name and type of the only member."""
+"""Description, and the name and type of the only field."""
 
 
 def served_document(operations: Sequence[Operation], path_prefix: str) -> Object:
-    """Every plain HTTP call of a node whose ``api.path_prefix`` is *path_prefix*."""
+    """Build the OpenAPI document of all plain HTTP calls, served under *path_prefix*."""
     made = document(operations)
     made["servers"] = [{"url": path_prefix.rstrip("/") or "/"}]
     paths, components = made["paths"], made["components"]
@@ -77,7 +77,7 @@ def served_document(operations: Sequence[Operation], path_prefix: str) -> Object
     for name, schema in schemas.items():
         _move_defaults(schema)
         if hasattr(answers, name) and schema.get("additionalProperties") is False:
-            # Later releases add members, also in what an older node forwards.
+            # Later releases add fields, also to responses that an older node forwards.
             del schema["additionalProperties"]
     _add_probes_and_session(paths, schemas)
     return made
@@ -98,7 +98,7 @@ def _headers(action: str, *, forwardable: bool) -> list[Object]:
 
 
 def _file_call(row: StreamRow) -> Object:
-    """The plain form of a stream: its file is the body of the request or of the response."""
+    """Describe a stream as a plain HTTP call whose request or response body is the file."""
     role = RULES[row.action].role
     call: Object = {
         "operationId": row.name,
@@ -109,13 +109,13 @@ def _file_call(row: StreamRow) -> Object:
         "x-role": role.value if role else "",
     }
     if row.uploads:
-        started = {"description": "A task processes it", "content": json_content("TaskStarted")}
+        started = {"description": "Task started", "content": json_content("TaskStarted")}
         return call | {
             "requestBody": {"required": True, "content": _FILE},
             "responses": {"202": started, "default": _ERROR},
         }
     return call | {
-        "description": "The VM as a tar archive. If the export fails midway, the connection breaks.",
+        "description": "The VM as a tar archive. If the export fails midway, the connection is aborted.",
         "responses": {"200": {"description": "The archive", "content": _FILE}, "default": _ERROR},
     }
 
@@ -130,7 +130,7 @@ def _add_probes_and_session(paths: Object, schemas: Object) -> None:
         }
     for path, (name, description) in _PROBES.items():
         call = _simple_call(name, description, "Probe", needs_token=False)
-        call["responses"]["503"] = {"description": "It fails", "content": json_content("Probe")}
+        call["responses"]["503"] = {"description": "Probe failed", "content": json_content("Probe")}
         paths[path] = {"get": call}
     paths[SESSION] = {
         method: _simple_call(name, description, "Session", needs_token=method != "get")
@@ -145,7 +145,7 @@ def _simple_call(name: str, description: str, answer: str, *, needs_token: bool)
         "description": description,
         "parameters": [],
         "responses": {
-            "200": {"description": "Done", "content": json_content(answer)},
+            "200": {"description": "Success", "content": json_content(answer)},
             "default": _ERROR,
         },
         "security": [{"token": []}] * needs_token,
@@ -156,19 +156,22 @@ def _admit_vm_at_node(parameters: list[Object]) -> None:
     for parameter in parameters:
         if (parameter["name"], parameter["in"]) == ("vm", "path"):
             parameter["schema"] = {"type": "string", "pattern": _VM_AT_NODE}
-            parameter["description"] += " NAME@NODE names its node too."
+            parameter["description"] += " Use NAME@NODE to specify its node."
 
 
 def _admit_coercions(schema: Object) -> None:
-    """Operations of the first release convert a text or a boolean to a number."""
+    """Let nullable numeric fields accept strings and booleans, as the first release did."""
     for member in schema["properties"].values():
         if any(one.get("type") in ("integer", "number") for one in member.get("anyOf", ())):
             member["anyOf"] += [{"type": "string"}, {"type": "boolean"}]
 
 
 def _move_defaults(schema: Object) -> None:
-    """Out of the keyword ``default``. openapi-typescript makes such members mandatory, and
-    openapi-python-client always sends them, which a node of an older release may refuse."""
+    """Move schema defaults from ``default`` to ``x-default`` and the description.
+
+    Otherwise openapi-typescript makes such fields mandatory, and openapi-python-client always sends
+    them, which a node of an older release may reject.
+    """
     for member in schema.get("properties", {}).values():
         if (default := member.pop("default", None)) is not None:
             member["x-default"] = default

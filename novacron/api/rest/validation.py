@@ -1,4 +1,4 @@
-"""Validates path, query and body of a call into its request record, and lists all faults at once."""
+"""Validates a call's path, query and body into its request record, reporting all errors at once."""
 
 from __future__ import annotations
 
@@ -23,10 +23,9 @@ def read(
     query: Iterable[tuple[str, str]],
     body: bytes,
 ) -> BaseModel:
-    """The record of a request for *operation*.
+    """Validate a REST call and return the request record for *operation*.
 
-    Raises:
-      InvalidRequestError: says where and what is wrong, without what stood there.
+    Raises InvalidRequestError, which locates each error without quoting the input.
     """
     record = operation.request_record()
     if operation.forgiving:
@@ -38,13 +37,11 @@ def read(
             body = b""
     if not operation.has_body:
         return read_query(record, path, query)
-    faults = [
-        (f"query.{name}"[:100], "this call takes its parameters in the body") for name, _ in query
-    ]
+    faults = [(f"query.{name}"[:100], "parameters must be sent in the body") for name, _ in query]
     given = _object(body)
-    faults += [(f"body.{name}", "the path has it already") for name in path if name in given]
+    faults += [(f"body.{name}", "already given in the path") for name in path if name in given]
     text = json.dumps({**given, **path})
-    # Strict: a number written as a text is a mistake in JSON. The first release took some.
+    # Strict: a number sent as a JSON string is an error, but the first release accepted some.
     strict = None if operation.forgiving else True
     return _made(
         record,
@@ -58,32 +55,24 @@ def read(
 def read_query(
     record: type[BaseModel], path: Mapping[str, str], query: Iterable[tuple[str, str]]
 ) -> BaseModel:
-    """A *record* whose fields stand in the path and the query, as text.
-
-    Raises:
-      InvalidRequestError: as :func:`read`.
-    """
+    """Build a *record* from path and query strings, or raise InvalidRequestError."""
     given = dict(path)
     faults = []
     for name, text in query:
         if name in given:
             where = "path" if name in path else "query"
-            faults.append((f"query.{name}"[:100], f"the {where} has it already"))
+            faults.append((f"query.{name}"[:100], f"already given in the {where}"))
         else:
             given[name] = text
     return _made(record, lambda record: record.model_validate_strings(given), faults, path, "query")
 
 
 def read_fields(record: type[BaseModel], fields: Mapping[str, Any]) -> BaseModel:
-    """A *record* whose fields came in one message.
-
-    Raises:
-      InvalidRequestError: as :func:`read`.
-    """
+    """Build a *record* from the fields of one message, or raise InvalidRequestError."""
     try:
         text = json.dumps(fields, allow_nan=False)
     except ValueError:
-        raise InvalidRequestError([("message", "a number in it is not finite")]) from None
+        raise InvalidRequestError([("message", "numbers must be finite")]) from None
     return _made(record, lambda record: record.model_validate_json(text), [], {}, "message")
 
 
@@ -94,8 +83,8 @@ def _made(
     path: Mapping[str, str],
     place: str,
 ) -> BaseModel:
-    """Call *make*; raises with *faults* and those it finds. *place* is where fields stand that
-    are not in the *path*."""
+    """Call *validate*, and raise InvalidRequestError with *faults* plus any errors it finds.
+    *place* is the location reported for fields that are not in *path*."""
     try:
         found = make(record)
     except ValidationError as exc:
@@ -103,7 +92,7 @@ def _made(
             first = str(error["loc"][0]) if error["loc"] else ""
             where = ".".join(["path" if first in path else place, *map(str, error["loc"])])
             faults.append((where[:200], message(record, error)))
-        # Without the error, which quotes the input: that may hold a secret.
+        # Not chained: the original error quotes the input, which may contain a secret.
         raise InvalidRequestError(faults) from None
     if faults:
         raise InvalidRequestError(faults)
@@ -111,17 +100,17 @@ def _made(
 
 
 def _object(body: bytes) -> dict[str, Any]:
-    """A JSON object out of *body*; nothing there is an empty one."""
+    """Parse *body* as a JSON object; an empty body is an empty object."""
     if not body.strip():
         return {}
     try:
         found = json.loads(body, parse_constant=_refuse)
     except (ValueError, RecursionError) as exc:
-        # Of a JSON fault the place; its message never quotes the text.
+        # Report only the position, never the text.
         where = f" at line {exc.lineno}" if isinstance(exc, json.JSONDecodeError) else ""
-        raise InvalidRequestError([("body", f"it is not JSON{where}")]) from None
+        raise InvalidRequestError([("body", f"invalid JSON{where}")]) from None
     if not isinstance(found, dict):
-        raise InvalidRequestError([("body", 'it is not a JSON object: {"name": value, …}')])
+        raise InvalidRequestError([("body", 'must be a JSON object: {"name": value, …}')])
     return found
 
 

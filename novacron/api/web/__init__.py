@@ -1,1 +1,1 @@
-"""The web page: its files, and the sessions of browsers. All else it asks of the table of operations."""
+"""The web UI's static files and browser sessions. The UI uses the API for everything else."""

@@ -1,4 +1,4 @@
-"""The files of the page. They are the same on every node and say nothing about it: anybody may read them."""
+"""The web UI's static files. They are identical on every node, so no login is required."""
 
 from __future__ import annotations
 
@@ -17,9 +17,9 @@ PAGE = Path(__file__).with_name("page")
 
 POLICY = (
     b"default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; "
-    # noVNC hands the guest's pointer and parts of its screen to the browser as data.
+    # noVNC renders the guest's cursor and parts of its screen from data: URLs.
     b"img-src 'self' data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; "
-    # With no policy to make trusted markup, no text can ever become some.
+    # With no Trusted Types policy, no string can be turned into markup.
     b"require-trusted-types-for 'script'; trusted-types 'none'"
 )
 
@@ -40,19 +40,15 @@ class _File(Record):
 
 
 async def serve(scope: Scope, send: Send) -> None:
-    """Answer a GET of ``/`` or ``/web/…``.
-
-    Raises:
-      RouteNotFoundError: the page has no such file.
-    """
+    """Serve a GET of ``/`` or ``/web/…``, or raise RouteNotFoundError for an unknown file."""
     file = await trio.to_thread.run_sync(_read, scope["path"])
     headers = [
         (b"content-security-policy", POLICY),
-        # Kept, but asked about each time: after an upgrade no browser mixes two releases.
+        # Always revalidate, so that no browser mixes two releases after an upgrade.
         (b"cache-control", b"no-cache"),
         (b"etag", file.tag),
         (b"vary", b"accept-encoding"),
-        # Under no-referrer some browsers call the page's own origin "null".
+        # With no-referrer, some browsers send the page's own origin as "null".
         (b"referrer-policy", b"same-origin"),
     ]
     status, body = 304, b""
@@ -68,7 +64,7 @@ async def serve(scope: Scope, send: Send) -> None:
 
 @cache
 def _paths() -> dict[str, Path]:
-    """Listed once, so that no path of a request ever reaches the file system."""
+    """Map URL paths to files, once, so that request paths never reach the file system."""
     found = {f"/web/{path.relative_to(PAGE)}": path for path in PAGE.rglob("*") if path.is_file()}
     return found | {"/": PAGE / "index.html"}
 
@@ -77,7 +73,7 @@ def _paths() -> dict[str, Path]:
 def _read(name: str) -> _File:
     path = _paths().get(name)
     if path is None:
-        raise RouteNotFoundError(f"there is nothing at {name[:200]}", remedy="the page is at /")
+        raise RouteNotFoundError(f"no route matches {name[:200]}", remedy="the web page is at /")
     plain = path.read_bytes()
     tag = f'W/"{hashlib.sha256(plain).hexdigest()[:24]}"'.encode()
     type = _TYPES.get(path.suffix, b"text/plain") + b"; charset=utf-8"
