@@ -1,4 +1,4 @@
-"""Errors of the shared state."""
+"""Errors of the cluster state."""
 
 from __future__ import annotations
 
@@ -14,19 +14,19 @@ from novacron.errors import (
 
 
 class StateError(NovaCronError):
-    """In the state that the nodes of the cluster share."""
+    """An operation on the cluster state failed."""
 
     code: ClassVar[str] = "state"
 
 
 class StateInvalidError(StateError, InvalidError):
-    """A key, a value or a change that no implementation takes."""
+    """A key, value or commit is invalid."""
 
     code: ClassVar[str] = "state.invalid"
 
 
 class VoterRequiredError(StateInvalidError):
-    """A node that does not vote tried to change a record that grants access."""
+    """A non-voter tried to change a record that grants access."""
 
     code: ClassVar[str] = "state.voter_required"
 
@@ -39,44 +39,42 @@ def voter_required() -> VoterRequiredError:
 
 
 class StateAwayError(StateError, TransientError):
-    """Nobody who could answer did: no voter is reached, or the voters have no majority. Nothing was
-    changed."""
+    """No voter is reachable, or there is no quorum. Nothing was changed."""
 
     code: ClassVar[str] = "state.away"
 
 
 class StateUnknownError(StateError, UnavailableError):
-    """A change was sent and no answer came: it may be there or not. Read before repeating it."""
+    """A write got no response and may or may not have been applied. Read before retrying."""
 
     code: ClassVar[str] = "state.outcome_unknown"
 
 
 class StateCompactedError(StateError, ConflictError):
-    """The changes since that revision are not kept any more, or belong to an earlier epoch: list anew and
-    watch from there."""
+    """The revision was compacted or is from an earlier epoch; list again and watch from there."""
 
     code: ClassVar[str] = "state.compacted"
 
 
 class StateFullError(StateError, UnavailableError):
-    """There is no room for changes. Reading and deleting go on."""
+    """The cluster state is out of space. Reads and deletes still work."""
 
     code: ClassVar[str] = "state.full"
 
 
 class VoterError(StateError, UnavailableError):
-    """etcd cannot be run here, or did not do what it was asked for."""
+    """etcd cannot run on this node, or rejected a request."""
 
     code: ClassVar[str] = "state.voter"
 
 
 class VoterRefusedError(StateError, ConflictError):
-    """A change of who votes that would put the state at risk."""
+    """A membership change was rejected as unsafe."""
 
     code: ClassVar[str] = "state.refused"
 
 
 class BackupInvalidError(StateError, InvalidError):
-    """A backup of the cluster's records is damaged, too large, or of another cluster."""
+    """A cluster backup is corrupt, too large or from another cluster."""
 
     code: ClassVar[str] = "state.backup_invalid"

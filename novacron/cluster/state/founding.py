@@ -1,6 +1,6 @@
-"""Where a cluster's state begins: once by itself, and again only when an operator says that it is lost.
+"""Bootstraps the cluster state: once automatically, and again only on an operator's reset.
 
-A node that has belonged to a state keeps the voter list in ``pki/``, and never founds another one.
+A node that has belonged to a state keeps the voter list in ``pki/`` and never bootstraps another.
 """
 
 from __future__ import annotations
@@ -32,10 +32,10 @@ START_OVER: Final = "novacron cluster recover --start-over"
 
 
 async def find_cluster_state(service: Service) -> None:
-    """Adopt the state that the peers know, or declare this node's file to be it if they know none.
+    """Adopt the peers' cluster state or, if they know none, bootstrap it from this node's file.
 
-    A founder without a voter list is new, or restored from a backup of its time as a single node. Only its
-    peers can tell. If none of them knows better, its state still gives way when it meets the real one.
+    A founder without a voter list is either new or restored from a single-node backup; only its
+    peers can tell. If none of them can, its state is still superseded when it meets the real one.
     """
     keepers = service.keepers
     while keepers.current is None:
@@ -49,7 +49,7 @@ async def find_cluster_state(service: Service) -> None:
 
 
 async def find_external_state(service: Service, clusters: tuple[str, ...], may_found: bool) -> None:
-    """Found the state in an external etcd, unless this node has used one there before."""
+    """Bootstrap the cluster state in an external etcd, unless this node has used it before."""
     path = service.directory.voter_list
     cluster, last = await trio.to_thread.run_sync(succession.load, path)
     if last is not None and last.engine == "external" and cluster in clusters:
@@ -66,34 +66,34 @@ async def find_external_state(service: Service, clusters: tuple[str, ...], may_f
                 return
             except (StateError, OSError) as exc:
                 if str(exc) != failure:
-                    logger.warning("the etcd of dwcp.ass.endpoints cannot be used: %s", exc)
+                    logger.warning("cannot use the etcd at dwcp.ass.endpoints: %s", exc)
                 failure = str(exc)
         await trio.sleep(RETRY_SECONDS)
 
 
 async def start_over(service: Service, *, others_stay_off: bool) -> None:
-    """Begin a new state, with the records of this node's local copy and without owners of VMs.
+    """Replace a lost cluster state with this node's replica of the records, without VM owners.
 
     Raises:
-      VoterRefusedError: the state is not lost, or the operator's promise is missing.
+      VoterRefusedError: the state is not lost, or *others_stay_off* was not given.
       StateError: the new state cannot be written.
     """
     reports = await service.keepers.survey([row["node_id"] for row in service.network.nodes()])
     answers = await _answers(service)
     waiting = (await service.store.list(AWAITS_START_OVER)).entries if answers else ()
     if answers and not waiting:
-        raise _refused("the shared state is not lost", "see `novacron cluster status`")
+        raise _refused("the cluster state is not lost", "see `novacron cluster status`")
     if not answers and not service.outside:
         _check_no_copy(service, reports | {service.node_id: service.about()})
         _check_others_follow(service, reports)
     if not others_stay_off:
         raise _refused(
-            "if a node with the old state still runs, cut off from here, VMs would run twice",
+            "VMs would run twice if an unreachable node is still running with the old state",
             "make sure that the unreachable nodes are off, then add --others-stay-off",
         )
-    logger.warning("the cluster starts over with a new shared state")
+    logger.warning("starting over with a new cluster state")
     if answers:
-        # The state was founded by a node that knew nothing of the lost one.
+        # This state was bootstrapped by a node that did not know of the lost one.
         done = [Delete(entry.key) for entry in waiting[: MOST_CHANGES - 1]]
         await service.store.commit((), [Put(STARTED_OVER, _unique()), *done])
     elif service.outside:
@@ -119,19 +119,19 @@ def _check_no_copy(service: Service, reports: dict[str, About]) -> None:
     for node, about in reports.items():
         if about.failure and not about.revision:
             continue
-        # A copy that was restarted without a voter answers nobody, and cannot be recovered.
+        # A learner that restarted without a voter does not respond and cannot be recovered.
         if (node in keepers.nodes and about.member) or (node in keepers.copies and about.revision):
             name = service.name_of(node)
             raise _refused(
-                f"{name} still has the shared state",
+                f"{name} still has the cluster state",
                 f"run `novacron cluster recover --others-stay-off` on {name}",
             )
         if keepers.engine == "embedded" and node in keepers.nodes:
-            raise _refused(f"{service.name_of(node)} still has the shared state", "try again")
+            raise _refused(f"{service.name_of(node)} still has the cluster state", "try again")
 
 
 def _check_others_follow(service: Service, reports: dict[str, About]) -> None:
-    """Voters ignore the list of an ordinary node, which would be left with a state of its own."""
+    """Refuse a reset on a non-voter while a voter or learner is up, which would ignore it."""
     keepers = service.keepers.current
     holders = () if keepers is None else (*keepers.nodes, *keepers.copies)
     if service.node_id in holders:
@@ -149,7 +149,7 @@ async def _begin_in_file(service: Service, reports: dict[str, About]) -> None:
     epoch = next_epoch(max((max(one.epoch, one.origin) for one in lists if one), default=0))
     entries = [*service.collections.records().items(), (STARTED_OVER, _unique())]
     embedded = service.embedded
-    # An interrupted command must not leave an empty file, which the next boot would take for the state.
+    # An interruption must not leave an empty file, which the next boot would use as the state.
     with trio.CancelScope(shield=True):
         if embedded is None:
             embedded = EmbeddedState(service.state_file, service.directory)
@@ -166,7 +166,7 @@ async def _begin_external(service: Service) -> None:
         try:
             with trio.fail_after(PROBE_SECONDS):
                 if await engine.has_state():
-                    raise _refused("the external etcd still has the shared state", "try again")
+                    raise _refused("the external etcd still has the cluster state", "try again")
         except VoterRefusedError:
             raise
         except (StateError, trio.TooSlowError) as exc:
@@ -176,14 +176,14 @@ async def _begin_external(service: Service) -> None:
         await found_state(engine.member)
         return
     raise _refused(
-        f"the external etcd does not answer ({failure or 'timeout'})", "start it, then try again"
+        f"the external etcd is unreachable ({failure or 'timeout'})", "start etcd, then try again"
     )
 
 
 def _unique() -> bytes:
-    """By which a restore sees that the state is no longer the one that was backed up."""
+    """Return a random marker by which a restore detects that the state was reset."""
     return secrets.token_hex(8).encode()
 
 
 def _refused(why: str, remedy: str) -> VoterRefusedError:
-    return VoterRefusedError("the cluster does not start over", why=why, remedy=remedy)
+    return VoterRefusedError("cannot start over with a new cluster state", why=why, remedy=remedy)

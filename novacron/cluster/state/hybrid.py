@@ -1,7 +1,7 @@
-"""Both kinds of state behind one interface: keys below ``gossip/`` go from node to node, the voters keep the rest.
+"""One store over both backends: gossip for keys under ``gossip/``, Raft for the rest.
 
-A key never changes sides, so a change of mode has nothing to move and nothing to lose. A commit, a list and a watch
-stay on one side: a prefix shorter than ``gossip/`` is the voters'.
+A key never changes backend, so a mode change moves and loses nothing. A commit, list or watch uses
+one backend; a prefix shorter than ``gossip/`` goes to Raft.
 """
 
 from __future__ import annotations
@@ -58,16 +58,17 @@ class HybridStore(StateStore):
             return await self._gossip.commit(expected, changes, within=within)
         give_up = trio.current_time() + within
         if self._mode.why_gossip:
-            # A change sent to voters without a leader may be made long after its caller has given up. It does
-            # not wait for the mode to end, though: machines stand still until a heartbeat gets through.
+            # Probe first: without a leader, a write may be applied long after its caller gave up.
+            # Do not wait for gossip mode to end, though: VMs stay frozen until a heartbeat
+            # succeeds.
             check_commit(expected, changes)
             try:
                 await self._decided.get(PROBE, within=within)
             except StateAwayError as exc:
                 raise StateAwayError(
-                    "nothing is decided in gossip mode",
+                    "cannot write to the cluster state in gossip mode",
                     why=exc.why,
-                    remedy="`novacron cluster status` says which voters have to be back",
+                    remedy="run `novacron cluster status` to see which voters to bring back",
                 ) from exc
         return await self._decided.commit(expected, changes, within=give_up - trio.current_time())
 

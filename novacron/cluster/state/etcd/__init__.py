@@ -1,1 +1,1 @@
-"""A client of etcd's JSON gateway."""
+"""A client for etcd's JSON gateway."""

@@ -1,4 +1,4 @@
-"""The way to an etcd that the nodes use and do not run."""
+"""Connects to an external etcd cluster."""
 
 from __future__ import annotations
 
@@ -15,10 +15,10 @@ from novacron.security.keys.references import read_secret
 
 
 def outside_members(settings: AssSettings) -> list[Member]:
-    """The members at ``dwcp.ass.endpoints``."""
+    """Return a client for each endpoint in ``dwcp.ass.endpoints``."""
 
     def tls() -> ssl.SSLContext:
-        # Anew for each connection: certificates are renewed in their place.
+        # Rebuilt for each connection, since certificates are renewed in place.
         try:
             context = ssl.create_default_context(cafile=settings.ca_certificate)
             if settings.certificate is not None:
@@ -26,7 +26,7 @@ def outside_members(settings: AssSettings) -> list[Member]:
         except (OSError, ssl.SSLError) as exc:
             raise VoterError(
                 "cannot connect to etcd",
-                why=f"a file of the certificates cannot be used: {exc}",
+                why=f"cannot load a certificate or key file: {exc}",
                 remedy="correct dwcp.ass.ca_certificate, certificate and private_key",
                 key="dwcp.ass.certificate",
             ) from exc
@@ -55,5 +55,5 @@ def outside_members(settings: AssSettings) -> list[Member]:
 
 
 def _no_password() -> str:
-    """OpenSSL would ask at the terminal."""
+    """Return an empty key password, so that OpenSSL does not prompt on the terminal."""
     return ""

@@ -1,7 +1,6 @@
-"""Maps etcd's refusals to the errors of this package.
+"""Maps etcd's error responses to this package's errors.
 
-Its gateway gives gRPC's code and a sentence; the same code stands for what passes by itself and for what a
-person has to mend, so the sentence decides.
+One gRPC code covers both transient and permanent errors, so the message text decides.
 """
 
 from __future__ import annotations
@@ -21,35 +20,35 @@ from novacron.cluster.state.errors import (
 
 STALE_LOGIN: Final = (
     "invalid auth token",
-    # A JWT after a change to any user or role; the second is how early releases of 3.4 and 3.5 say it.
+    # A JWT after any user or role change; the second form is from early 3.4 and 3.5 releases.
     "revision of auth store is old",
     "revision in header is old",
 )
-"""Refusals that a new login cures."""
+"""Errors that re-authenticating resolves."""
 
 _KINDS: Final[tuple[tuple[str, type[StateError], str], ...]] = (
     (
         "database space exceeded",
         StateFullError,
-        "`novacron cluster status` says whether the node is making room",
+        "check `novacron cluster status` to see whether the node is reclaiming space",
     ),
-    ("has been compacted", StateCompactedError, "list anew, and watch from there"),
-    ("future revision", StateCompactedError, "list anew, and watch from there"),
-    ("request is too large", StateInvalidError, "store less under one key"),
-    ("larger than max", StateInvalidError, "store less under one key"),
-    ("too many operations", StateInvalidError, "change less at once"),
-    # Of changes to who votes.
-    ("unhealthy cluster", VoterRefusedError, "try again in some seconds"),
-    ("can only promote a learner member", VoterRefusedError, "try again in some seconds"),
-    ("re-configuration failed", VoterRefusedError, "have the other voters back first"),
-    ("too many learner", VoterRefusedError, "wait for the one that is catching up"),
-    ("member not found", VoterRefusedError, "look who votes: novacron cluster status"),
-    ("already exists", VoterRefusedError, "look who votes: novacron cluster status"),
-    ("Peer URLs already exists", VoterRefusedError, "look who votes: novacron cluster status"),
-    ("permission denied", VoterError, "give the user of etcd the right to it"),
-    ("authentication failed", VoterError, "see dwcp.ass.user and dwcp.ass.password"),
+    ("has been compacted", StateCompactedError, "list again and watch from there"),
+    ("future revision", StateCompactedError, "list again and watch from there"),
+    ("request is too large", StateInvalidError, "store a smaller value"),
+    ("larger than max", StateInvalidError, "store a smaller value"),
+    ("too many operations", StateInvalidError, "change fewer keys per commit"),
+    # Membership changes.
+    ("unhealthy cluster", VoterRefusedError, "retry in a few seconds"),
+    ("can only promote a learner member", VoterRefusedError, "retry in a few seconds"),
+    ("re-configuration failed", VoterRefusedError, "bring the other voters back first"),
+    ("too many learner", VoterRefusedError, "wait for the current learner to catch up"),
+    ("member not found", VoterRefusedError, "check the voters: novacron cluster status"),
+    ("already exists", VoterRefusedError, "check the voters: novacron cluster status"),
+    ("Peer URLs already exists", VoterRefusedError, "check the voters: novacron cluster status"),
+    ("permission denied", VoterError, "grant the etcd user access to the keys"),
+    ("authentication failed", VoterError, "check dwcp.ass.user and dwcp.ass.password"),
     ("user name is empty", VoterError, "set dwcp.ass.user and dwcp.ass.password"),
-    # Refused before anything was done; another member may do it, or this one later.
+    # Rejected without effect, so a retry on any member is safe.
     ("no leader", StateAwayError, ""),
     ("not supported for learner", StateAwayError, ""),
     ("too many requests", StateAwayError, ""),
@@ -58,7 +57,7 @@ _KINDS: Final[tuple[tuple[str, type[StateError], str], ...]] = (
 
 
 def failure(member: str, status: int, answer: dict[str, Any]) -> StateError:
-    """The error that *answer* stands for; one that nobody has foreseen counts as not answered."""
+    """Convert an etcd error response to a StateError; unknown ones leave the outcome unknown."""
     text = str(answer.get("error") or answer.get("message") or f"HTTP status {status}")
     for part, kind, remedy in _KINDS:
         if part in text:

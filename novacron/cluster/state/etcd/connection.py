@@ -1,7 +1,4 @@
-"""Connections to one member of etcd, over HTTP/1.1: its gateway takes and gives JSON.
-
-A request has a connection to itself, for as long as it takes; those that are idle are kept.
-"""
+"""HTTP/1.1 connections to one etcd member's JSON gateway: one per request, pooled when idle."""
 
 from __future__ import annotations
 
@@ -30,20 +27,20 @@ Headers = Sequence[tuple[bytes, bytes]]
 
 
 class Address:
-    """Where a member takes clients: ``unix:PATH``, ``http://HOST:PORT`` or ``https://HOST:PORT``."""
+    """An etcd client URL: ``unix:PATH``, ``http://HOST:PORT`` or ``https://HOST:PORT``."""
 
     def __init__(self, url: str, tls: Callable[[], ssl.SSLContext] | None = None) -> None:
         self.url = url
         self._tls = tls
 
     async def dial(self) -> trio.abc.Stream:
-        """Raises OSError, trio.BrokenResourceError."""
+        """Open a stream to the etcd member. Raises OSError or trio.BrokenResourceError."""
         if self.url.startswith("unix:"):
             return await connect(Path(self.url.removeprefix("unix:")))
         parts = urlsplit(self.url)
         assert parts.hostname is not None
         stream = await trio.open_tcp_stream(parts.hostname, parts.port or 2379)
-        # A watch says nothing for hours, and its member may be gone without a word.
+        # A watch can be idle for hours, and its member may vanish without closing it.
         stream.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         for option, value in ((socket.TCP_KEEPIDLE, 5), (socket.TCP_KEEPINTVL, 2)):
             stream.setsockopt(socket.IPPROTO_TCP, option, value)
@@ -58,15 +55,15 @@ class Address:
 
 
 class Connection:
-    """One request after the other. Whatever fails or is cancelled, the connection is of no use after it."""
+    """An HTTP connection for sequential requests; unusable after any failure or cancellation."""
 
     def __init__(self, stream: trio.abc.Stream) -> None:
         self._stream = stream
         self._http = h11.Connection(h11.CLIENT)
         self.sent = False
-        """Whether a member may have the request that was begun last."""
+        """Whether the member may have received the last request."""
         self.ended = False
-        """Whether it takes no other request."""
+        """Whether the connection cannot be reused."""
 
     async def ask(self, path: str, body: bytes, headers: Headers) -> tuple[int, bytes]:
         status = await self.begin(path, body, headers)
@@ -76,12 +73,12 @@ class Connection:
         if self._http.their_state is h11.DONE:
             self._http.start_next_cycle()
         else:
-            # It closes behind an answer to what it did not read to the end.
+            # etcd closes the connection after responding to a request that it did not fully read.
             self.ended = True
         return status, b"".join(parts)
 
     async def begin(self, path: str, body: bytes, headers: Headers) -> int:
-        """Send a request; its status."""
+        """Send a POST request and return the response's status code."""
         http = self._http
         self.sent = False
         length = str(len(body)).encode()
@@ -99,7 +96,7 @@ class Connection:
                 return event.status_code
 
     async def receive(self) -> bytes:
-        """The next bytes of the answer; none where it has ended."""
+        """Return the next part of the response body, or empty bytes at its end."""
         event = await self._next()
         return bytes(event.data) if isinstance(event, h11.Data) else b""
 
@@ -110,22 +107,22 @@ class Connection:
         while (event := self._http.next_event()) is h11.NEED_DATA:
             self._http.receive_data(bytes(await self._stream.receive_some(CHUNK)))
         if isinstance(event, h11.ConnectionClosed):
-            raise trio.BrokenResourceError("the member closed the connection")
+            raise trio.BrokenResourceError("etcd closed the connection")
         assert isinstance(event, h11.Event)
         return event
 
 
 LOST: Final = (OSError, trio.BrokenResourceError, trio.ClosedResourceError, h11.ProtocolError)
-"""The exceptions of a broken connection."""
 
 
 def read_answer(url: str, status: int, body: bytes) -> JsonObject:
-    """The JSON object in *body*. etcd refuses in plain text what does not reach its gateway, and so
-    does a proxy.
+    """Parse an etcd response body as a JSON object.
+
+    Proxies, and etcd itself for requests that miss its gateway, send plain-text errors.
 
     Raises:
-      StateAwayError: the request was refused in plain text, which the error repeats.
-      StateUnknownError: the same, with a status that does not say whether it was carried out.
+      StateUnavailableError: the request was rejected in plain text, which the error quotes.
+      StateUnknownError: likewise, but the status does not show whether it took effect.
     """
     with contextlib.suppress(ValueError):
         answer = json.loads(body or b"{}")
@@ -135,14 +132,13 @@ def read_answer(url: str, status: int, body: bytes) -> JsonObject:
     kind = StateAwayError if 300 <= status < 500 else StateUnknownError
     raise kind(
         url,
-        why=f"the answer is not JSON (HTTP status {status}): {text}",
-        remedy="run etcd with --enable-grpc-gateway=true; with etcd's authentication on, use a "
-        "client certificate without a common name",
+        why=f"the response is not JSON (HTTP status {status}): {text}",
+        remedy="run etcd with --enable-grpc-gateway=true; if etcd authentication is enabled, use a client certificate without a common name",
     )
 
 
 class Connections:
-    """The connections to one member."""
+    """A pool of connections to one etcd member."""
 
     def __init__(self, address: Address, headers: Headers = ()) -> None:
         self.address = address
@@ -150,11 +146,11 @@ class Connections:
         self._idle: list[Connection] = []
 
     async def ask(self, path: str, body: JsonObject) -> tuple[int, JsonObject]:
-        """The status and the answer.
+        """Post a JSON request to etcd and return the status code and parsed response.
 
         Raises:
-          StateAwayError: the member does not have the request.
-          StateUnknownError: it may have it.
+          StateUnavailableError: the member did not receive the request.
+          StateUnknownError: it may have received it.
         """
         data = json.dumps(body, separators=(",", ":")).encode()
         connection = self._idle.pop() if self._idle else await self.dial()
@@ -162,7 +158,7 @@ class Connections:
             status, answer = await connection.ask(path, data, self.headers)
         except LOST as exc:
             await connection.aclose()
-            # The others are to the same process, which has gone or is going.
+            # The idle connections lead to the same process, which is gone or exiting.
             await self.aclose()
             kind = StateUnknownError if connection.sent else StateAwayError
             raise kind(self.address.url, why=str(exc) or type(exc).__name__) from exc
@@ -176,15 +172,15 @@ class Connections:
         return status, read_answer(self.address.url, status, answer)
 
     async def dial(self) -> Connection:
-        """Raises StateAwayError."""
+        """Open a new connection to the etcd member. Raises StateUnavailableError."""
         try:
             with trio.fail_after(CONNECT_WITHIN):
                 return Connection(await self.address.dial())
         except (*LOST, trio.TooSlowError) as exc:
-            raise StateAwayError(self.address.url, why=str(exc) or "no connection in time") from exc
+            raise StateAwayError(self.address.url, why=str(exc) or "connection timed out") from exc
 
     async def aclose(self) -> None:
-        """Harmless when repeated; the next request makes a new connection."""
+        """Close the idle connections; a later request opens a new one."""
         idle, self._idle = self._idle, []
         with trio.CancelScope(shield=True):
             for connection in idle:

@@ -1,4 +1,4 @@
-"""The state in etcd, by way of one of its members."""
+"""The state engine that talks to one etcd member."""
 
 from __future__ import annotations
 
@@ -13,12 +13,11 @@ from novacron.cluster.state.etcd.member import Member, Stream
 from novacron.cluster.state.store import Change, Delete, Entry, Put, Revision
 
 KEYS: Final = "/nc/1/"
-"""Before every key of the state."""
 EPOCH: Final = "/nc/own/epoch"
-"""Its value is the epoch; a state without it has not begun."""
+"""Absent until the state has been initialised."""
 WRITERS: Final = "/nc/own/writer/"
-"""Before the name of each writer; the value is its last request."""
-NO_STATE: Final = "that etcd holds no shared state"
+"""Followed by the writer's name; the value is its last request id."""
+NO_STATE: Final = "etcd holds no cluster state"
 
 
 class EtcdEngine:
@@ -51,7 +50,7 @@ class EtcdEngine:
         return Page(entries, at or revision, bool(found.get("more", False)))
 
     async def _read(self, wanted: JsonObject, eventual: bool) -> tuple[JsonObject, Revision]:
-        """With the epoch, at one moment."""
+        """Read a key range and the epoch in one transaction."""
         ranges = ({"key": text(EPOCH)}, wanted)
         answer = await self.member.ask(
             "kv/txn",
@@ -64,7 +63,7 @@ class EtcdEngine:
         return bool((await self.member.ask("kv/range", {"key": text(EPOCH)})).get("kvs"))
 
     def _epoch(self, found: JsonObject) -> int:
-        """Raises StateAwayError: there is none."""
+        """Extract the epoch from a range response, or raise StateUnavailableError."""
         rows = found.get("kvs")
         if not rows:
             raise StateAwayError(self.name, why=NO_STATE)
@@ -111,7 +110,7 @@ class EtcdEngine:
         return Outcome(seen, await self._made(ticket, commits))
 
     async def _made(self, ticket: Ticket, commits: Sequence[Commit]) -> tuple[bool, ...]:
-        """Which of *commits* were, of a request that is known to be done."""
+        """Return which *commits* of an already applied request succeeded."""
         begin = f"{WRITERS}{ticket.writer}/"
         found = await self.member.ask(
             "kv/range", {"key": text(begin), "range_end": text(f"{begin}\x7f")}
@@ -137,10 +136,10 @@ class EtcdEngine:
         try:
             watch = _Watch(stream, prefix, after)
             await watch.begin()
-            # Asked behind its beginning: a member that is put back to a copy ends the watch.
+            # Check the epoch only after the watch has started: a later restore ends the watch.
             _, now = await self._read({"key": text(EPOCH)}, eventual=True)
             if now.epoch != after.epoch:
-                raise watch.compacted("they were made before the state was moved or put back")
+                raise watch.compacted("the revision predates a migration or restore of the state")
         except BaseException:
             await stream.aclose()
             raise
@@ -148,7 +147,7 @@ class EtcdEngine:
 
 
 async def found_state(member: Member, epoch: int = 0) -> None:
-    """Have a state begin in etcd where there is none, with the epoch after *epoch*."""
+    """Initialise the cluster state in etcd, unless it exists, with an epoch after *epoch*."""
     await member.ask(
         "kv/txn",
         {
@@ -161,13 +160,12 @@ async def found_state(member: Member, epoch: int = 0) -> None:
 
 
 async def raise_epoch(member: Member, epoch: int) -> None:
-    """Let what is there be of *epoch* from now on."""
+    """Set the epoch of the state in etcd, keeping its entries."""
     await member.ask("kv/put", {"key": text(EPOCH), "value": text(str(epoch))})
 
 
 async def read_copy(member: Member) -> list[tuple[str, bytes]]:
-    """Every key and value that *member* has, which need not vote nor have a leader: so perhaps not the
-    latest."""
+    """Read all keys and values from one etcd member without a quorum; they may be stale."""
     found: list[tuple[str, bytes]] = []
     begin, revision = KEYS, "0"
     while True:
@@ -195,7 +193,7 @@ class _Watch:
         self._position = after
 
     async def begin(self) -> None:
-        """Return when the member watches."""
+        """Wait until etcd confirms the watch."""
         self._check(await self._stream.next())
 
     async def next(self) -> tuple[Sequence[Change], Revision]:
@@ -206,7 +204,7 @@ class _Watch:
         if changes:
             self._position = changes[-1].revision
         else:
-            # Nothing has happened up to here: a later watch need not ask for what is compacted by then.
+            # Advance on progress notifications, so that a resumed watch skips compacted revisions.
             number = int(found["header"]["revision"])
             self._position = Revision(epoch, max(number, self._position.number))
         return changes, self._position
@@ -219,24 +217,24 @@ class _Watch:
         return StateCompactedError(
             f"cannot watch {self._prefix} from {after.epoch}.{after.number}",
             why=why,
-            remedy="list anew, and watch from there",
+            remedy="list again and watch from there",
         )
 
     def _check(self, found: JsonObject) -> None:
-        """Raises StateCompactedError, StateAwayError: the member has ended the watch."""
+        """Raise StateCompactedError or StateUnavailableError if etcd has ended the watch."""
         if "compact_revision" in found:
-            raise self.compacted("the changes since then are not kept")
+            raise self.compacted("the revision has been compacted")
         if found.get("canceled"):
             raise StateAwayError(self._stream.name, why=str(found.get("cancel_reason", "")))
 
 
 def text(value: str | bytes) -> str:
-    """As the gateway takes bytes."""
+    """Encode a key or value for etcd's JSON gateway."""
     return b64encode(value if isinstance(value, bytes) else value.encode()).decode()
 
 
 def _end(prefix: str) -> str:
-    """Behind every key that begins with *prefix*: keys are printable ASCII."""
+    """Return an upper bound for the keys that start with *prefix*, which are printable ASCII."""
     return f"{KEYS}{prefix}\x7f"
 
 
@@ -245,12 +243,12 @@ def _unchanged(key: str, number: int) -> JsonObject:
 
 
 def _conditional(commit: Commit, epoch: int, mark: str, request: str) -> JsonObject:
-    """Made if all is as expected, with a *mark* that says so to whoever did not get the answer."""
+    """Build a nested etcd transaction that also writes *mark*, in case the response is lost."""
     compare = []
     for item in commit.expected:
         number = 0 if item.revision is None else item.revision.number
         if item.revision is not None and item.revision.epoch != epoch:
-            number = -1  # What no key has.
+            number = -1  # Matches no key.
         compare.append(_unchanged(text(KEYS + item.key), number))
     changes = [*map(_operation, commit.changes), {"request_put": {"key": mark, "value": request}}]
     return {"request_txn": {"compare": compare, "success": changes}}

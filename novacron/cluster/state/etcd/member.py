@@ -1,4 +1,4 @@
-"""One member of etcd: what it is asked, and what it says of itself and of the others."""
+"""A client for one etcd member's key-value, cluster and maintenance APIs."""
 
 from __future__ import annotations
 
@@ -22,21 +22,21 @@ _OK: Final = 200
 
 
 class Seat(Record):
-    """A member, as the list of members has it."""
+    """An entry of etcd's member list."""
 
     id: int
     name: str
-    """Empty until it was started."""
+    """Empty until the member has started."""
     peer_url: str
     learner: bool
 
 
 class Standing(Record):
-    """How a member is, by its own word."""
+    """The status that an etcd member reports about itself."""
 
     id: int
     leader: int
-    """Id of the member that leads; 0: none does."""
+    """The leader's member id; 0 if there is none."""
     version: str
     learner: bool
     bytes: int
@@ -51,8 +51,7 @@ class Alarm(Record):
 
 
 class Member:
-    """Every call raises StateAwayError, StateUnknownError, or what
-    :func:`~novacron.cluster.state.etcd.answers.failure` makes of the answer."""
+    """A client for one etcd member. Every call may raise StateError."""
 
     def __init__(self, address: Address, login: Callable[[Member], Awaitable[str]] | None = None):
         self.connections = Connections(address)
@@ -63,7 +62,7 @@ class Member:
         return self.connections.address.url
 
     async def ask(self, path: str, body: JsonObject) -> JsonObject:
-        """Have the gateway do /v3/*path*."""
+        """Call ``/v3/<path>`` on etcd's gateway, authenticating first if necessary."""
         if self._login is not None and not self.connections.headers:
             token = await self._login(self)
             self.connections.headers = [(b"authorization", token.encode())]
@@ -76,10 +75,10 @@ class Member:
         return answer
 
     async def watch(self, body: JsonObject) -> Stream:
-        """A connection of its own, which is all that ends a watch of the gateway."""
+        """Start an etcd watch on a dedicated connection; only closing that ends the watch."""
         connection = await self.connections.dial()
         try:
-            # Without it a member that has lost the majority says nothing for ever.
+            # Without this header, a member that has lost its quorum stays silent forever.
             headers = [*self.connections.headers, (b"grpc-metadata-hasleader", b"true")]
             data = json.dumps({"create_request": body}).encode()
             status = await connection.begin("/v3/watch", data, headers)
@@ -97,7 +96,7 @@ class Member:
     # --- Members -----------------------------------------------------------------------------------
 
     async def seats(self) -> list[Seat]:
-        """Every member, as this one knows them."""
+        """Return the etcd cluster's members, as known to this member."""
         answer = await self.ask("cluster/member/list", {})
         return [_seat(row) for row in answer.get("members", ())]
 
@@ -115,13 +114,15 @@ class Member:
         )
 
     async def add_learner(self, peer_url: str) -> int:
-        """The new member's id. It votes once :meth:`promote` was accepted: a plain voter would count
-        before it is there, and one that is added to a single one stops all writes."""
+        """Add a learner to the etcd cluster and return its member id.
+
+        A new voter would count before it is running, and so stall a single-member cluster.
+        """
         answer = await self.ask("cluster/member/add", {"peerURLs": [peer_url], "isLearner": True})
         return int(answer["member"]["ID"])
 
     async def promote(self, id: int) -> None:
-        """Raises VoterRefusedError: it has not caught up yet."""
+        """Promote a learner to voter; raise VoterRefusedError if it has not caught up."""
         await self.ask("cluster/member/promote", {"ID": str(id)})
 
     async def update(self, id: int, peer_url: str) -> None:
@@ -131,10 +132,10 @@ class Member:
         await self.ask("cluster/member/remove", {"ID": str(id)})
 
     async def hand_over(self, id: int) -> None:
-        """Let the member *id* lead; only the leader can."""
+        """Make member *id* the leader; must be called on the current leader."""
         await self.ask("maintenance/transfer-leadership", {"targetID": str(id)})
 
-    # --- Room --------------------------------------------------------------------------------------
+    # --- Maintenance-------------------------------------------------------------------------------
 
     async def alarms(self) -> list[Alarm]:
         answer = await self.ask("maintenance/alarm", {"action": "GET"})
@@ -148,16 +149,16 @@ class Member:
         await self.ask("maintenance/alarm", body)
 
     async def compact(self, revision: int) -> None:
-        """Forget what was replaced before *revision*."""
+        """Discard etcd's key history before *revision*."""
         await self.ask("kv/compaction", {"revision": str(revision), "physical": True})
 
     async def defragment(self) -> None:
-        """Give the room back. The member answers nobody meanwhile."""
+        """Return etcd's free space to the file system; the member is unresponsive meanwhile."""
         await self.ask("maintenance/defragment", {})
 
 
 class Stream:
-    """The answers to one request that has many: a line of JSON each."""
+    """A streaming etcd response, with one JSON object per line."""
 
     def __init__(self, name: str, connection: Connection, status: int) -> None:
         self.name = name
@@ -167,7 +168,7 @@ class Stream:
         self._searched = 0
 
     async def next(self) -> JsonObject:
-        """Raises StateAwayError: it is over; else what the answer says went wrong."""
+        """Return the next streamed result; raise a StateError if the stream ends or fails."""
         while (end := self._buffer.find(b"\n", self._searched)) < 0:
             self._searched = len(self._buffer)
             try:
@@ -175,7 +176,7 @@ class Stream:
             except LOST as exc:
                 raise StateAwayError(self.name, why=str(exc)) from exc
             if not part:
-                raise StateAwayError(self.name, why="the member ended the watch")
+                raise StateAwayError(self.name, why="etcd ended the watch")
             self._buffer += part
         line = bytes(self._buffer[:end])
         del self._buffer[: end + 1]

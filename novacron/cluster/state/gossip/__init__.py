@@ -1,1 +1,1 @@
-"""Records that have one writer each and go from node to node: they need no majority."""
+"""Single-writer records that spread by gossip and need no quorum."""

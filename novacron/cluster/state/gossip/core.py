@@ -1,8 +1,8 @@
-"""One node's copy of what all nodes say of themselves, and what it tells whom. No clock, no I/O.
+"""The gossip protocol: one node's replica of all nodes' records. No clock, no I/O.
 
-Each record has one writer, its owner, which numbers its changes. So there are no conflicts, and one version says
-all that a node has of an owner. A delta is taken whole or not at all: a copy is always what the owner had at some
-moment. Messages may be lost, repeated or late.
+Each record has one writer, its owner, which numbers its changes. So there are no conflicts, and one
+version summarises what a node has from an owner. Deltas apply atomically, so a replica always
+matches some past state of the owner. Messages may be lost, duplicated or delayed.
 """
 
 from __future__ import annotations
@@ -19,30 +19,29 @@ from novacron.record import Record
 from novacron.units import MIB
 
 EVERY: Final = 1.0
-"""Seconds between two rounds of digests."""
 GATHER: Final = 0.05
-"""Seconds after a push for which news is gathered."""
+"""Changes are batched for this long after a push."""
 RANDOM_PARTNERS: Final = 2
 OWNER_FANOUT: Final = 16
-"""Nodes to which an owner pushes a change. Where these are all, nobody passes it on."""
+"""Nodes to which an owner pushes a change. If that covers all nodes, none forwards it."""
 FANOUT: Final = 3
-"""Nodes to which a change is passed on. That misses one node in seventeen, which the digests find."""
+"""Nodes to which a change is forwarded. This misses 1 node in 17, which digests repair."""
 QUOTA_BYTES: Final = 8 * MIB
 """The limit for one owner's keys and values: every node holds them in memory."""
 MESSAGE_BYTES: Final = MIB
-"""Past these a message takes no further delta; the rest comes with the next round."""
+"""A soft limit: further deltas wait for the next round."""
 MOST_TOMBSTONES: Final = 1000
-"""Kept for a node that is away. Past these it gets all records anew when it is back."""
+"""Kept for an absent node. Beyond this, it gets a full resync when it returns."""
 NOTHING: Final = Revision(0, 0)
 
 Changes = Mapping[str, bytes | None]
-"""By key; None: deleted."""
+"""New values by key; None means deleted."""
 
 
 class Row(Record):
     key: str
     value: bytes | None
-    """None: a tombstone."""
+    """None for a tombstone."""
     number: int
 
 
@@ -52,15 +51,18 @@ class Delta(Record):
     owner: str
     version: Revision
     after: int
-    """0: these are all of its records."""
+    """0 if the delta holds all of the owner's records."""
     collected: int
-    """Tombstones up to this number are gone."""
+    """Tombstones up to this number have been garbage-collected."""
     rows: Sequence[Row]
 
 
 class Message(Record):
-    """An exchange is: the digest; if that differs, the other's versions; versions and deltas; deltas. A push is
-    deltas alone."""
+    """A gossip message.
+
+    A push/pull exchange is: digest; the peer's versions if it differs; versions and deltas; deltas.
+    A push carries only deltas.
+    """
 
     digest: bytes | None = None
     versions: Mapping[str, Revision] | None = None
@@ -68,7 +70,7 @@ class Message(Record):
 
 
 class Members:
-    """The ids of all nodes, to look up and to draw from."""
+    """The ids of all nodes, as a set and as a sorted list for sampling."""
 
     def __init__(self, ids: Iterable[str]) -> None:
         self.ids = frozenset(ids)
@@ -84,10 +86,9 @@ class _Records:
         self.version = NOTHING
         self.collected = 0
         self.rows: dict[str, Row] = {}
-        """In the order of their numbers, so that a delta costs its own size."""
+        """Ordered by number, so that building a delta costs only its size."""
         self.tombstones: dict[str, int] = {}
         self.size = 0
-        """Bytes of the keys and values."""
 
     def set(self, key: str, row: Row | None) -> None:
         if (old := self.rows.pop(key, None)) is not None:
@@ -105,10 +106,11 @@ class _Records:
 
 
 class Replica:
-    """
+    """One node's replica of all gossiped records.
+
     Args:
-      epoch: Of this run of the node: its records replace those of the runs before. No two runs may have the same.
-      changed: Is told the owner and its changes, whenever the copy changes.
+      epoch: Unique to this run of the node, whose records replace those of earlier runs.
+      changed: Called with the owner and its changes whenever the replica changes.
     """
 
     def __init__(
@@ -123,11 +125,11 @@ class Replica:
         self._owners = {node: self._own}
         self._digest = 0
         self._news: dict[str, Revision] = {}
-        """Owners whose changes are yet to be pushed, and their versions before these."""
+        """Owners with unpushed changes, and their versions before those changes."""
         self._met: dict[str, None] = {}
-        """The one longest unseen first."""
+        """Least recently contacted first."""
         self._seen: dict[str, Revision] = {}
-        """How much of this node's records each other node has."""
+        """The version of this node's records that each peer has."""
 
     def versions(self) -> dict[str, Revision]:
         return {id: one.version for id, one in self._owners.items() if one.version != NOTHING}
@@ -136,7 +138,7 @@ class Replica:
         return self._owners[owner].rows.values() if owner in self._owners else ()
 
     def set_members(self, members: Members) -> None:
-        """Forget the records of all others, and take none of them any more. This node has to be a member."""
+        """Set the membership, which must include this node, and drop non-members' records."""
         self.members = members
         for owner in self._owners.keys() - members.ids:
             self._apply(Delta(owner, NOTHING, 0, 0, ()))
@@ -147,15 +149,15 @@ class Replica:
     # --- This node's records -----------------------------------------------------------------------
 
     def write(self, changes: Changes) -> None:
-        """Raises StateFullError: they would be more than the quota."""
+        """Change this node's own records; raise StateFullError if they would exceed the quota."""
         size, rows = self._own.size, self._own.rows
         for key, value in changes.items():
             size += _size(key, value) - (_size(key, rows[key].value) if key in rows else 0)
         if size > QUOTA_BYTES:
             raise StateFullError(
-                "this node cannot tell the others more of itself",
-                why=f"its records would have {size} bytes, and {QUOTA_BYTES} are the most",
-                remedy="delete machines or images that are not needed",
+                "this node's gossip quota is exceeded",
+                why=f"its records would take {size} bytes; the limit is {QUOTA_BYTES}",
+                remedy="delete unused VMs or images",
             )
         self._advance(changes, self._own.collected)
 
@@ -174,10 +176,10 @@ class Replica:
         rows = [Row(key, value, last + 1) for key, value in changes.items()]
         self._apply(Delta(self.node, Revision(self._epoch, last + 1), last, collected, rows))
 
-    # --- Whom to tell ------------------------------------------------------------------------------
+    # --- Peer selection----------------------------------------------------------------------------
 
     def partners(self) -> list[str]:
-        """For a round of digests: some at random, and the one longest unseen."""
+        """Choose the peers for a gossip round: some at random, plus the least recently contacted."""
         found = self._draw(RANDOM_PARTNERS)
         for id in found:
             self._meet(id)
@@ -187,13 +189,13 @@ class Replica:
         unmet = (id for id in turned if id != self.node and id not in self._met)
         longest = next(unmet, None) or next(iter(self._met), None)
         if longest is not None and longest not in found:
-            # Also where it does not answer, or one that is gone would have this turn for ever.
+            # Even if it does not respond, or a dead node would hold this slot forever.
             self._meet(longest)
             found.append(longest)
         return found
 
     def push(self) -> tuple[list[str], Message]:
-        """The changes since the last push, and their recipients."""
+        """Return the recipients and the message for the changes since the last push."""
         news, self._news = self._news, {}
         if len(self.members.ids) <= OWNER_FANOUT + 1:
             news = {id: before for id, before in news.items() if id == self.node}
@@ -212,13 +214,13 @@ class Replica:
         if peer in self.members.ids:
             self._met[peer] = None
 
-    # --- An exchange -------------------------------------------------------------------------------
+    # --- Push/pull - -------------------------------------------------------------------------------
 
     def opening(self) -> Message:
         return Message(self._digest.to_bytes(16))
 
     def answer(self, peer: str, asked: Message) -> Message:
-        """Take a request of *peer*."""
+        """Apply a peer's gossip request and return the response."""
         lacking = self._hear(peer, asked)
         if asked.digest is None:
             return Message(deltas=lacking)
@@ -227,12 +229,12 @@ class Replica:
         return own if own.digest == asked.digest else Message(versions=self.versions())
 
     def follow_up(self, peer: str, answer: Message) -> Message | None:
-        """Take an answer of *peer*; the next request, if the exchange goes on."""
+        """Apply a peer's gossip response and return the next request, if any."""
         lacking = self._hear(peer, answer)
         return None if answer.versions is None else Message(None, self.versions(), lacking)
 
     def _hear(self, peer: str, message: Message) -> list[Delta]:
-        """Returns what *peer* lacks, where the message tells that."""
+        """Apply a message's deltas; return those that *peer* lacks, if it sent its versions."""
         for delta in message.deltas:
             if self._fits(delta):
                 self._apply(delta)
@@ -242,7 +244,7 @@ class Replica:
             return []
         seen = self._seen[peer] = message.versions.get(self.node, NOTHING)
         if seen > self._own.version:
-            # Of an earlier run, perhaps by a clock that was ahead. Two runs must not find the same epoch.
+            # From an earlier run, perhaps with a fast clock. Randomise to keep epochs unique.
             self._epoch = max(self._epoch, seen.epoch + self._random.randrange(1, 1 << 32))
             self._advance({}, self._own.collected)
         return self._deltas((id for id in self._owners if id != peer), message.versions)
@@ -264,7 +266,7 @@ class Replica:
         return found
 
     def _fits(self, delta: Delta) -> bool:
-        """Whether it is news, and leaves no gap."""
+        """Return whether *delta* is newer than the replica and leaves no gap."""
         if delta.owner == self.node or delta.owner not in self.members.ids:
             return False
         has = self._owners[delta.owner].version if delta.owner in self._owners else NOTHING

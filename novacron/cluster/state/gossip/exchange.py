@@ -1,4 +1,4 @@
-"""Gossip over the sessions between nodes: changes are pushed at once, digests find what a push has missed."""
+"""Gossip over peer sessions: changes are pushed at once, and digests repair missed pushes."""
 
 from __future__ import annotations
 
@@ -23,15 +23,13 @@ logger = logging.getLogger("novacron.state")
 
 _EXCHANGES: Final = Counter(
     "novacron_state_gossip_exchanges_total",
-    "Digests and pushes that this node has sent to others, by outcome.",
+    "Gossip digests and pushes sent by this node, by outcome.",
     ("outcome",),
 )
 WITHIN: Final = 10.0
-"""Seconds for an answer."""
 AT_ONCE: Final = 4
-"""Exchanges under way with one node."""
 LONGEST_PAUSE: Final = 15.0
-"""Seconds for which a node is left alone that does not answer, or whose release knows no gossip."""
+"""For a peer that does not respond, or whose release lacks gossip."""
 
 
 class _Peer:
@@ -43,10 +41,7 @@ class _Peer:
 
 
 class Exchange:
-    """
-    Args:
-      changed: See :class:`~novacron.cluster.state.gossip.core.Replica`.
-    """
+    """Runs the gossip protocol with this node's peers; *changed* is passed to the replica."""
 
     def __init__(
         self, node: str, network: Network, changed: Callable[[str, Changes], None]
@@ -64,7 +59,7 @@ class Exchange:
         }
 
     def others(self) -> list[str]:
-        """The other members of the cluster as they are now."""
+        """Sync the gossip membership with the network and return the other members' ids."""
         own = self.replica.node
         ids = {row["node_id"] for row in self._network.nodes()} - {own}
         if ids != self._peers.keys():
@@ -85,8 +80,8 @@ class Exchange:
                 await trio.sleep(EVERY)
 
     async def merge(self, peers: Iterable[str], within: float) -> dict[str, str]:
-        """Have what each of *peers* has written until now. Returns why not, for those that did not answer."""
-        failures = dict.fromkeys(peers, f"no answer within {within:g} s")
+        """Fetch the latest records from *peers*; return an error message for each that failed."""
+        failures = dict.fromkeys(peers, f"timed out after {within:g} s")
 
         async def ask(peer: str) -> None:
             failures[peer] = await self._exchange(peer, self.replica.opening())
@@ -124,13 +119,13 @@ class Exchange:
         peer.not_before = trio.current_time() + peer.pause
 
     async def _exchange(self, peer: str, message: Message) -> str:
-        """Why it failed; else empty."""
+        """Run one gossip exchange with *peer*; return an error message, or "" on success."""
         try:
             session = self._network.session(peer) or await self._network.reach(peer)
             if (second := await self._ask(session, message)) is not None:
                 await self._ask(session, second)
         except NovaCronError as exc:
-            logger.debug("no gossip with node %s: %s", peer, exc)
+            logger.debug("gossip with node %s failed: %s", peer, exc)
             _EXCHANGES.inc("failed")
             return str(exc)
         _EXCHANGES.inc("answered")

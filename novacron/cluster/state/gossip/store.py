@@ -1,8 +1,8 @@
-"""The records of all nodes as a :class:`~novacron.cluster.state.store.StateStore`.
+"""The gossiped records as a :class:`~novacron.cluster.state.store.StateStore`.
 
-A key is ``gossip/OWNER/…``, and only the node with that id changes it. A ``linearizable`` read asks the owners
-first. Revisions count the changes in the order in which this node has learned of them: they mean nothing elsewhere.
-Records lie in memory, and an owner that starts writes its own anew.
+Keys have the form ``gossip/OWNER/…``, and only that node may write them. A ``linearizable`` read
+syncs with the owners first. Revisions count changes in arrival order and are local to this node.
+Records are held in memory; an owner rewrites its own when it starts.
 """
 
 from __future__ import annotations
@@ -36,11 +36,11 @@ from novacron.network import Network
 
 PREFIX: Final = "gossip/"
 KEPT: Final = 256
-"""Commits that can still be watched from. They hold old values, and a new list asks nobody."""
+"""Watch history. Small, since it pins old values and listing again is a local operation."""
 
 
 def prefix_of(node: str) -> str:
-    """The prefix of that node's keys."""
+    """Return the prefix of a node's gossip keys."""
     return f"{PREFIX}{node}/"
 
 
@@ -89,8 +89,8 @@ class GossipStore(StateStore):
         for item in (*expected, *changes):
             if not item.key.startswith(self.own):
                 raise StateInvalidError(
-                    f"{item.key} is no record of this node",
-                    why=f"a change by gossip takes only keys that begin with {self.own}",
+                    f"{item.key} is not owned by this node",
+                    why=f"gossip writes accept only keys that start with {self.own}",
                 )
         await trio.lowlevel.checkpoint()
         for key, revision in expected:
@@ -109,7 +109,7 @@ class GossipStore(StateStore):
         return _Watch(self, prefix, after)
 
     async def changes(self, prefix: str, after: Revision) -> tuple[Sequence[Change], Revision]:
-        """Wait for a revision behind *after*; the changes up to it, perhaps none. Raises StateCompactedError."""
+        """Wait for a revision after *after* and return the changes up to it, possibly none."""
         await trio.lowlevel.checkpoint()
         while after == self._revision:
             await self._watchers.park()
@@ -133,7 +133,7 @@ class GossipStore(StateStore):
             raise StateAwayError(
                 f"cannot read {prefix} from its owner",
                 why=f"node {owner[:8]}: {why}",
-                remedy="`novacron nodes` says who sees that node",
+                remedy="run `novacron nodes` to see which peers can reach that node",
             )
 
     def _changed(self, owner: str, changes: Changes) -> None:

@@ -1,4 +1,4 @@
-"""A message of gossip as bytes: a msgpack map. Keys and columns that are not known are a newer release's."""
+"""The msgpack encoding of gossip messages; a newer release's extra fields are ignored."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ T = TypeVar("T")
 
 
 def encode(message: Message) -> bytes:
-    # Not as a frame's payload, which has fewer values than a large cluster has records.
+    # Not encode_payload, whose value limit is below a large cluster's record count.
     packed: bytes = msgpack.packb(message._asdict())
     return packed
 
 
 def decode(body: bytes) -> Message:
-    """Raises StateInvalidError: it is none."""
+    """Parse a gossip message; raise StateInvalidError if it is malformed."""
     try:
         found = _a(dict, msgpack.unpackb(body))
         digest, versions = found["digest"], found["versions"]
@@ -29,7 +29,7 @@ def decode(body: bytes) -> Message:
         deltas = [_delta(*delta[:5]) for delta in found["deltas"]]
         return Message(None if digest is None else _a(bytes, digest), versions, deltas)
     except (KeyError, TypeError, ValueError, msgpack.UnpackException) as exc:
-        raise StateInvalidError("a node sent gossip that cannot be read", why=str(exc)) from exc
+        raise StateInvalidError("a peer sent an invalid gossip message", why=str(exc)) from exc
 
 
 def _delta(owner: Any, version: Any, after: Any, collected: Any, rows: Any) -> Delta:
@@ -52,5 +52,5 @@ def _number(value: Any) -> int:
 
 def _a(kind: type[T], value: Any) -> T:
     if not isinstance(value, kind):
-        raise TypeError(f"{type(value).__name__} in place of {kind.__name__}")
+        raise TypeError(f"expected {kind.__name__}, got {type(value).__name__}")
     return value
