@@ -1,7 +1,7 @@
-"""The voter list as each node knows it, and what the nodes say of themselves.
+"""Each node's view of the voter list, and the status reports that nodes exchange.
 
-The list goes from node to node. A voter receives the CA key and may write tokens, so the key of an
-ordinary node must not be enough to change the list: see :meth:`KeeperList._is_entitled`.
+The list spreads from peer to peer. A voter receives the CA key and may write tokens, so an ordinary
+node's key must not suffice to change it: see :meth:`VoterList._is_authorized`.
 """
 
 from __future__ import annotations
@@ -26,15 +26,16 @@ logger = logging.getLogger("novacron.state")
 WITHIN: Final = 3.0
 CONFIRM_EVERY_SECONDS: Final = 3.0
 MOST_ASKED: Final = 16
-"""Nodes that are asked to confirm a list which came from a node that is not entitled to send it."""
+"""Nodes asked to confirm a list that came from an unauthorised sender."""
 
 
 class KeeperList:
-    """
+    """Stores the voter list and exchanges it with peers.
+
     Args:
-      clusters: The names of this node's cluster, the first one first.
-      about: What this node says of itself.
-      replacing: Awaited before a peer's list replaces the known one.
+      clusters: This cluster's CA hashes, the original first.
+      about: Returns this node's status report.
+      replacing: Awaited before a peer's list replaces the current one.
     """
 
     def __init__(
@@ -60,7 +61,7 @@ class KeeperList:
         self._turn = trio.Lock()
 
     def load(self) -> None:
-        """Read the list of before the restart, and set ``state/`` aside if it is outdated. Blocks."""
+        """Load the stored voter list, quarantining ``state/`` if it is outdated. Blocks."""
         directory = self._directory
         stored, last = self.discard_former_cluster()
         if last is None or last.engine == "external":
@@ -72,17 +73,17 @@ class KeeperList:
             )
             if directory.state.exists() and not damaged:
                 kept = directory.quarantine(directory.state)
-                logger.warning("state/ is from an older backup and is not used; it is in %s", kept)
+                logger.warning("state/ is from an older backup and was moved to %s", kept)
             stored, last = last, None
         self.current = stored
         if stored is not None and stored != last:
             self._store(stored)
 
     def discard_former_cluster(self) -> tuple[Keepers | None, Keepers | None]:
-        """Set ``state/`` aside if this node has joined another cluster since: its list might be the newer
-        one here, and its members and tokens would spread. Blocks.
+        """Quarantine ``state/`` if this node has since joined another cluster. Blocks.
 
-        Returns the lists that remain in ``state/`` and ``pki/``. An external etcd leaves only the second.
+        Otherwise the old list might look newer, and its members and tokens would spread. Returns
+        the lists remaining in ``state/`` and ``pki/``; an external etcd has only the second.
         """
         directory = self._directory
         cluster, stored = succession.load(self._path)
@@ -91,13 +92,13 @@ class KeeperList:
         foreign = has_left if stored is None else cluster not in self._clusters
         if foreign and directory.state.exists():
             kept = directory.quarantine(directory.state)
-            logger.warning("the state of the cluster that this node has left is in %s", kept)
+            logger.warning("moved the state of this node's former cluster to %s", kept)
         if has_left:
             directory.voter_list.unlink()
         return None if foreign else stored, None if has_left else last
 
     async def run(self) -> None:
-        """Tell whoever comes, and all when there is news."""
+        """Send the voter list to each new peer, and to all peers when it changes."""
         told: dict[PeerSession, Keepers | None] = {}
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._confirm_offers)
@@ -122,7 +123,7 @@ class KeeperList:
     # --- Reports -----------------------------------------------------------------------------------
 
     async def ask(self, node_id: str) -> About | None:
-        """That node's current report; None: nothing, or it is of a release before there was this."""
+        """Fetch a connected node's status report; return None on failure or for an old release."""
         session = self._network.session(node_id)
         return None if session is None else await self._ask(session)
 
@@ -132,13 +133,13 @@ class KeeperList:
                 await session.request(ABOUT, about_body(self._about()), within=WITHIN)
             )
         except (NovaCronError, KeyError, TypeError, ValueError) as exc:
-            logger.debug("node %s says nothing of the state: %s", session.node_id, exc)
+            logger.debug("no state report from node %s: %s", session.node_id, exc)
             return None
         await self._note(session, answer)
         return answer
 
     async def survey(self, nodes: Collection[str]) -> dict[str, About]:
-        """The reports of those other *nodes* that can be reached within a few seconds."""
+        """Fetch the status reports of those *nodes* that are reachable within a few seconds."""
         reports: dict[str, About] = {}
 
         async def ask(node_id: str) -> None:
@@ -157,18 +158,21 @@ class KeeperList:
         return reports
 
     async def ask_all(self) -> bool:
-        """Ask every connected node, and adopt its list; whether there was one, and all have answered."""
+        """Exchange voter lists with all connected peers; return whether there are any and all
+        replied."""
         connected = {session.node_id for session in self._network.sessions()}
         return bool(connected) and len(await self.survey(connected)) == len(connected)
 
     async def hear(self, session: PeerSession, body: bytes) -> bytes:
-        """Handler of :data:`~novacron.cluster.state.messages.ABOUT`."""
+        """Handle ``state.about``: record the peer's report and return this node's."""
         await self._note(session, read_about(body))
         return about_body(self._about())
 
     async def may_serve(self, session: PeerSession) -> bool:
-        """Whether this node's state is the one that the peer means. A node that was restored from a backup
-        is still on the peer's list, and must not answer from its old state before it has heard that."""
+        """Return whether this node holds the state that the peer expects.
+
+        A node restored from a backup is still on the peer's list, and must not serve its old state.
+        """
         if self._heard_on.get(session.node_id) is not session and await self._ask(session) is None:
             return False
         known, theirs = self.current, self.heard[session.node_id][0].keepers
@@ -193,15 +197,15 @@ class KeeperList:
 
     async def _is_entitled(self, session: PeerSession, offered: Keepers) -> bool:
         known = self.current
-        # A copy counts: `cluster recover` runs on it, and it is the next node to vote.
+        # Learners count: `cluster recover` runs on them, and they are the next voters.
         if known is None or session.node_id in (*known.nodes, *known.copies):
             return True
-        # The rest is for a node that was away while all voters were replaced.
+        # The rest is for a node that was down while all voters were replaced.
         if await trio.to_thread.run_sync(_holds_ca_key, session.stream.peer_certificate):
             return True
         if any(map(self._network.session, known.nodes)):
             return False
-        # With external certificates nobody holds a CA key. Most nodes, and never a single one, then count.
+        # With external certificates no node holds a CA key; trust a majority of at least two.
         witnesses = sum(
             about.keepers == offered and self._network.session(node) is not None
             for node, (about, _) in self.heard.items()
@@ -209,7 +213,7 @@ class KeeperList:
         return witnesses >= 2 and 2 * witnesses > len(self._others().difference(known.nodes))
 
     def refused(self) -> dict[str, Keepers]:
-        """Newer lists that connected nodes have sent without being entitled to, by node."""
+        """Return the newer voter lists sent by connected but unauthorised nodes, by node."""
         return {
             node: about.keepers
             for node, (about, _) in self.heard.items()
@@ -219,7 +223,7 @@ class KeeperList:
         }
 
     async def _confirm_offers(self) -> None:
-        """A relayed list is a reason to ask the nodes that are entitled to send it."""
+        """Verify each relayed voter list by querying the nodes authorised to send it."""
         while True:
             await self._unconfirmed.wait()
             self._unconfirmed = trio.Event()
@@ -237,15 +241,15 @@ class KeeperList:
     async def announce(
         self, revision: Revision, nodes: tuple[str, ...], copies: tuple[str, ...]
     ) -> None:
-        """For the leader: these are the voters and copies since *revision*."""
+        """Adopt the leader's list of voters and learners as of *revision*."""
         await self.adopt(succession.continued(self.current, revision, nodes, copies))
 
     async def adopt(self, keepers: Keepers) -> None:
-        """Go by *keepers*, which this node has made, if it is the newer list."""
+        """Switch to a voter list created by this node, if it is newer than the current one."""
         await self._change(keepers, from_peer=False)
 
     async def settled(self) -> None:
-        """Return when no change of the list is under way."""
+        """Wait until no change of the voter list is in progress."""
         async with self._turn:
             return
 
@@ -269,12 +273,12 @@ class KeeperList:
             for path in (self._path, self._directory.voter_list):
                 succession.save(path, self._clusters[0], keepers)
         except OSError as exc:
-            # It is heard again after a restart.
+            # Peers send it again after a restart.
             logger.warning("cannot store the voter list: %s", exc)
 
 
 def _holds_ca_key(certificate: bytes) -> bool:
-    """Whether the CA says so in a peer's *certificate*, which the handshake has verified. Blocks."""
+    """Return whether a verified peer certificate marks a CA key holder. Blocks."""
     from novacron.security.pki import inspection
 
     return inspection.holds_authority(inspection.load_der(certificate))

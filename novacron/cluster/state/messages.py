@@ -1,13 +1,13 @@
-"""Peer messages about the shared state: bodies of requests on their session, msgpack maps.
+"""Peer messages about the cluster state, as msgpack maps.
 
-``state.about``   who keeps the state, as each of the two knows it, and whether this node could
-``state.read``    an entry, or a page of a list
-``state.write``   a commit, with the ticket that keeps it from being made twice
-``state.watch``   changes after a revision; waits for them for a while
-``state.seat``    to a node that is to keep the state from now on, or no more
-``state.gossip``  a digest, versions or deltas of the nodes' own records; ``state.rest`` fetches what a frame cannot hold
+``state.about``   exchanges voter lists and status reports
+``state.read``    reads an entry, or a page of a listing
+``state.write``   applies commits, deduplicated by a ticket
+``state.watch``   long-polls for changes after a revision
+``state.seat``    tells a node to start or remove its etcd member
+``state.gossip``  a digest, versions or deltas; ``state.rest`` fetches what exceeds one frame
 
-An answer has ``error`` where the call failed. Keys that are not known are a newer release's.
+A failed call's response has ``error``. Unknown keys from newer releases are ignored.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ GOSSIP: Final = "state.gossip"
 REST: Final = "state.rest"
 
 FULL: Final = 640 * 1024
-"""Bytes of values after which an answer ends: with one more it still fits a frame."""
+"""Bytes of values per response; one more value still fits in a frame."""
 
 _KINDS: Final = {
     kind.code: kind
@@ -45,19 +45,19 @@ _KINDS: Final = {
 
 
 class Keepers(Record):
-    """Who keeps the state."""
+    """The voter list: the nodes that store the cluster state."""
 
     epoch: int
     number: int
-    """With the epoch: the greater is the newer."""
+    """Lists are ordered by epoch, then number."""
     engine: str
     """``embedded`` or ``etcd``."""
     nodes: tuple[str, ...]
-    """Ids of those that answer for it."""
+    """Node ids of the voters."""
     copies: tuple[str, ...] = ()
-    """Ids of those that have a copy and do not answer."""
+    """Node ids of the learners."""
     origin: int = 0
-    """The epoch in which this file or etcd cluster began. Older releases do not say."""
+    """The epoch in which this file or etcd cluster was created; 0 from older releases."""
     replaces_from: int = 0
     replaces_until: int = 0
     """The range of origins of the states that this one continues or replaces."""
@@ -72,37 +72,37 @@ class About(Record):
 
     keepers: Keepers | None
     url: str
-    """Where its etcd is for others, or would be."""
+    """The peer URL that its etcd has or would have."""
     version: str
     """The version of its etcd; empty for none."""
     why_not: str
-    """Why it cannot vote; empty where it can."""
+    """Why it cannot vote; empty if it can."""
     member: int
-    """Id of the member that it runs; 0: none, or it has lost what that had stored."""
+    """Its etcd member id; 0 if it has none or lost the data."""
     state: str
-    """``serves``, ``runs`` (it may be catching up) or ``down``: how that member is."""
+    """The member's state: ``serves``, ``runs`` (possibly catching up) or ``down``."""
     leads: bool
-    """Whether it decides who votes."""
+    """Whether it manages the membership."""
     next: str
     """The condition that it waits for before it adds voters."""
     failure: str = ""
-    """Why its etcd cannot start or keeps exiting. Older releases do not say."""
+    """Why its etcd cannot start or keeps exiting; empty from older releases."""
     revision: int = 0
-    """The number of the last change that its etcd has; 0: that does not answer."""
+    """Its etcd's latest revision number; 0 if etcd does not respond."""
     bound_url: str = ""
-    """Where its etcd listens. After an address change the other members have to be told."""
+    """Where its etcd listens. After an address change the other members must be updated."""
 
 
 class Seating(Record):
-    """The settings that a new member of etcd starts with."""
+    """The start-up settings of a new etcd member."""
 
     url: str
     cluster: str
-    """As etcd's --initial-cluster."""
+    """The value of etcd's --initial-cluster."""
     new: bool
-    """Whether it is the first of its cluster."""
+    """Whether the member bootstraps a new cluster."""
     id: int
-    """The member's id; 0: not known before it has begun."""
+    """The member id; 0 if unknown until it has started."""
 
 
 def pack(body: Mapping[str, Any]) -> bytes:
@@ -110,13 +110,13 @@ def pack(body: Mapping[str, Any]) -> bytes:
 
 
 def unpack(body: bytes) -> dict[str, Any]:
-    """Raises StateInvalidError: it is no map."""
+    """Decode a message body; raise StateInvalidError unless it is a map."""
     try:
         found = decode_payload(body)
     except ViolationError as exc:
         raise _bad(str(exc)) from exc
     if not isinstance(found, dict):
-        raise _bad("it is no map")
+        raise _bad("the body is not a map")
     return found
 
 
@@ -130,7 +130,7 @@ def failed(error: NovaCronError) -> dict[str, Any]:
 
 
 def raise_failure(answer: Mapping[str, Any]) -> None:
-    """Raises the error in *answer*, if there is one."""
+    """Raise the error in a peer's *response*, if it has one."""
     if "error" in answer:
         kind = _KINDS.get(answer["error"], StateError)
         raise kind(str(answer["what"]), why=str(answer["why"]), remedy=str(answer["remedy"]))
@@ -184,7 +184,7 @@ def _read_operation(row: Sequence[Any]) -> Put | Delete:
 def read_revision(row: Sequence[Any]) -> Revision:
     epoch, number = row
     if type(epoch) is not int or type(number) is not int:
-        raise _bad("a revision is two numbers")
+        raise _bad("a revision must be two integers")
     return Revision(epoch, number)
 
 
@@ -202,7 +202,7 @@ def read_about(body: bytes) -> About:
     keepers = found["keepers"]
     about = About._read(found | {"keepers": None if keepers is None else read_keepers(keepers)})
     if type(about.revision) is not int:
-        raise _bad("a revision is no number")
+        raise _bad("the revision is not an integer")
     _text(about.bound_url)
     return about
 
@@ -213,21 +213,21 @@ def read_keepers(found: Mapping[str, Any]) -> Keepers:
     copies = tuple(_text(node) for node in found["copies"])
     keepers = Keepers._read({**found, "nodes": nodes, "copies": copies})
     if any(type(epoch) is not int for epoch in keepers[5:]):
-        raise _bad("an epoch is no number")
+        raise _bad("an epoch is not an integer")
     return keepers
 
 
 def _text(value: Any) -> str:
     if type(value) is not str:
-        raise _bad("a key is no text")
+        raise _bad("a key is not a string")
     return value
 
 
 def _bytes(value: Any) -> bytes:
     if type(value) is not bytes:
-        raise _bad("a value is no bytes")
+        raise _bad("a value is not a byte string")
     return value
 
 
 def _bad(why: str) -> StateInvalidError:
-    return StateInvalidError("a node sent a bad message about the shared state", why=why)
+    return StateInvalidError("a peer sent an invalid cluster state message", why=why)

@@ -1,4 +1,4 @@
-"""Whether a node can have things decided, or has gossip alone: found out by reading, and told to the others."""
+"""Detects whether a Raft leader is reachable, and falls back to gossip mode if not."""
 
 from __future__ import annotations
 
@@ -17,32 +17,33 @@ logger = logging.getLogger("novacron.state")
 
 _GOSSIP_MODE: Final = Gauge(
     "novacron_state_gossip_mode",
-    "1 while this node has gossip alone: it reaches no leader, or dwcp.ass.mode says so.",
+    "1 while this node is in gossip mode: no leader is reachable, or dwcp.ass.mode forces it.",
 )
 LEADERLESS: Final = 5.0
-"""Seconds without a leader that make gossip mode; an election takes 1 to 3."""
+"""Time without a leader before gossip mode starts; an election takes 1 to 3 s."""
 GOOD_READS: Final = 3
-"""In a row, before it ends."""
+"""Consecutive successful probes that end gossip mode."""
 READ_EVERY: Final = 1.0
 MERGE_WITHIN: Final = 2.0
 PROBE: Final = "cluster/probe"
-"""Nobody writes it: only a leader can confirm that it is not there."""
+"""Never written. Only a leader can confirm that it is absent."""
 RECORD: Final = "mode"
-"""A node has this record while it is in gossip mode; the value says why."""
+"""Exists while a node is in gossip mode; the value is the reason."""
 CHOSEN: Final = "dwcp.ass.mode is gossip"
 
 
 class Mode:
-    """
+    """Tracks whether this node is in gossip mode.
+
     Args:
-      decided: The state that the voters keep.
-      chosen: Whether this node is to do with gossip, whomever it reaches.
+      consensus: The store replicated by the voters.
+      forced: Stay in gossip mode even if a leader is reachable.
     """
 
     def __init__(self, decided: StateStore, gossip: GossipStore, *, chosen: bool = False) -> None:
         self.chosen = chosen
         self.why_gossip = CHOSEN if chosen else ""
-        """Why this node is in gossip mode; empty: it is not."""
+        """Empty outside gossip mode."""
         self._decided = decided
         self._gossip = gossip
 
@@ -56,8 +57,8 @@ class Mode:
                 good = 0
                 if not self.why_gossip:
                     last = exc.why or exc.what
-                    await self._set(f"no leader has answered for {LEADERLESS:g} s ({last})")
-                    logger.warning("this node goes on in gossip mode: %s", self.why_gossip)
+                    await self._set(f"no leader has responded for {LEADERLESS:g} s ({last})")
+                    logger.warning("switching to gossip mode: %s", self.why_gossip)
             else:
                 good += 1
                 if good >= GOOD_READS:
@@ -65,15 +66,15 @@ class Mode:
             await trio.sleep(READ_EVERY)
 
     async def leave_gossip(self) -> None:
-        """There is a leader: learn what happened on the other side, and say so."""
+        """Leave gossip mode, after syncing with peers that may have been partitioned."""
         if self.why_gossip and not self.chosen:
             exchange = self._gossip.exchange
             await exchange.merge(exchange.others(), MERGE_WITHIN)
             await self._set("")
-            logger.info("a leader answers again: gossip mode has ended")
+            logger.info("a leader is reachable again; leaving gossip mode")
 
     async def others_in_gossip(self) -> list[str]:
-        """Ids of the nodes that say so. Without a session one may have stopped since, and does not count."""
+        """Return the ids of the connected peers that report being in gossip mode."""
         return [
             id
             for id in self._gossip.exchange.connected()

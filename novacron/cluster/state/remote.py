@@ -1,4 +1,4 @@
-"""The state by way of another node, which keeps it."""
+"""The state engine that forwards requests to a voter over a peer session."""
 
 from __future__ import annotations
 
@@ -25,11 +25,10 @@ from novacron.network.errors import RequestFailedError
 from novacron.network.session import PeerSession
 
 POLL: Final = 5.0
-"""Seconds that the other node waits for changes before it says that there are none. A node that stops waits
-for the answers to what it has asked."""
+"""Short, because a stopping node waits for its outstanding requests."""
 GRACE: Final = 5.0
 ANSWER: Final = 10.0
-"""Seconds for any other answer; who asks mostly gives up sooner."""
+"""For other requests; callers usually time out sooner."""
 
 
 class Sessions(Protocol):
@@ -86,13 +85,13 @@ class RemoteEngine:
         return _Watch(self, prefix, after)
 
     async def changes(self, prefix: str, after: Revision) -> tuple[Sequence[Change], Revision]:
-        """Wait for changes and return them; after a while, return none."""
+        """Long-poll the voter for changes; the result is empty if the poll times out."""
         body = {"prefix": prefix, "after": list(after), "within": POLL}
         answer = await self._ask(WATCH, body, within=POLL + GRACE)
         return [read_change(row) for row in answer["changes"]], read_revision(answer["position"])
 
     async def _session(self) -> PeerSession:
-        """Raises StateAwayError."""
+        """Return a session with the voter, dialling if needed. Raises StateUnavailableError."""
         session = self._sessions.session(self.node)
         if session is not None:
             return session
@@ -108,7 +107,7 @@ class RemoteEngine:
         try:
             answer = unpack(await session.request(method, pack(body), within=within))
         except RequestFailedError as exc:
-            # Turned away before anything was done: it is of an older release, or just starting.
+            # Rejected without effect: the peer runs an older release or is still starting.
             raise StateAwayError(self.name, why=str(exc)) from exc
         except NetworkError as exc:
             raise StateUnknownError(self.name, why=str(exc)) from exc
@@ -130,4 +129,4 @@ class _Watch:
         return found, self._position
 
     async def aclose(self) -> None:
-        """The other node ends it by itself."""
+        """Do nothing: the voter expires idle watches itself."""

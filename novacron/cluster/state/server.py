@@ -1,6 +1,6 @@
-"""Answers nodes that ask this one for the state, which it keeps.
+"""Serves the cluster state to non-voters.
 
-A watch goes on between two requests: the other end asks from where the last answer ended.
+A watch stays open between requests, each of which continues from the previous response.
 """
 
 from __future__ import annotations
@@ -37,16 +37,16 @@ from novacron.network.session import PeerSession
 
 LONGEST_POLL: Final = 60.0
 IDLE: Final = 30.0
-"""Seconds that a watch is kept for who does not ask on."""
 MOST_WATCHES: Final = 4096
 
 
 class StateServer:
-    """
+    """Handles peers' read, write and watch requests.
+
     Args:
-      engine: What this node keeps the state in; None: it does not.
-      is_voter: Whether the node with that id may change the records that grant access.
-      has_copy: Whether that node is a learner. Once promoted it may lead, and publish the voter list.
+      engine: Returns this node's engine, or None if it does not store the state.
+      is_voter: Whether a node may change the records that grant access.
+      is_learner: Whether a node is a learner. Once promoted it may lead and publish the voter list.
     """
 
     def __init__(
@@ -78,12 +78,12 @@ class StateServer:
         try:
             engine = self._engine()
             if engine is None:
-                raise StateAwayError("this node does not keep the state")
+                raise StateAwayError("this node does not store the cluster state")
             try:
                 answer = await handler(engine, unpack(body))
             except (KeyError, TypeError, ValueError) as exc:
                 raise StateInvalidError(
-                    "a node sent a bad message about the shared state", why=repr(exc)
+                    "a peer sent an invalid cluster state message", why=repr(exc)
                 ) from exc
         except NovaCronError as exc:
             answer = failed(exc)
@@ -153,7 +153,7 @@ class StateServer:
             await watch.aclose()
             raise StateAwayError("this node is stopping")
         if fitting < len(found):
-            # What is left out is watched anew from there.
+            # The next request opens a new watch for the remainder.
             await watch.aclose()
             found, position = found[:fitting], found[fitting - 1].revision
         else:
@@ -165,7 +165,7 @@ class StateServer:
         return {"changes": [change_row(change) for change in found], "position": list(position)}
 
     def drain(self) -> None:
-        """Answer those who wait for changes: a session ends when nothing is in flight on it."""
+        """End all long polls, since a session closes only when nothing is in flight."""
         self._leaving = True
         for poll in self._polls:
             poll.cancel()
@@ -174,7 +174,7 @@ class StateServer:
         now = trio.current_time()
         for place, (watch, until) in list(self._watches.items()):
             if self._watches.get(place) != (watch, until):
-                continue  # Another request took it while this one closed the last.
+                continue  # Another request took it while this one was closing the previous watch.
             if until < now or len(self._watches) > MOST_WATCHES:
                 del self._watches[place]
                 await watch.aclose()
@@ -187,7 +187,7 @@ class StateServer:
 
 
 def _fitting(entries: Sequence[Entry | Change]) -> int:
-    """How many of *entries* an answer holds."""
+    """Return how many of *entries* fit in one response."""
     total = 0
     for number, entry in enumerate(entries):
         total += len(entry.value or b"") + len(entry.key)
@@ -197,7 +197,7 @@ def _fitting(entries: Sequence[Entry | Change]) -> int:
 
 
 def _whole_commits(changes: Sequence[Change]) -> int:
-    """The same, without parting what was changed together."""
+    """Return how many *changes* fit in one response without splitting a commit."""
     fitting = min(_fitting(changes), 800)
     while 0 < fitting < len(changes) and changes[fitting - 1].revision == changes[fitting].revision:
         fitting -= 1

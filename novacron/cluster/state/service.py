@@ -1,4 +1,4 @@
-"""The state as this node takes part in it: keeps it, or knows who does."""
+"""This node's part in the cluster state, as a voter, a learner or a client."""
 
 from __future__ import annotations
 
@@ -60,20 +60,18 @@ from novacron.security import Security
 logger = logging.getLogger("novacron.state")
 
 _VOTES: Final = Gauge(
-    "novacron_state_votes", "1 while this node's etcd serves the shared state, 0 while it should."
+    "novacron_state_votes",
+    "1 if this node's etcd is serving the cluster state, 0 if it should be but is not.",
 )
 DATA_MISSING: Final = "its data is missing"
 LOOK_EVERY: Final = 3.0
 ANSWER_SECONDS: Final = 10.0
 LEAVES_AFTER: Final = 60.0
-"""Seconds; one that is just being seated is on no list for a moment."""
+"""A member that is being added is briefly missing from the voter list."""
 
 
 class Service:
-    """
-    Args:
-      address: Where other nodes reach this one, ``host`` or ``host:port``.
-    """
+    """Runs the cluster state on this node, which peers reach at *address* (``host[:port]``)."""
 
     def __init__(
         self,
@@ -91,23 +89,23 @@ class Service:
         self.directory = directory
         self.state_file = directory.state / "state.db"
         self._abilities = Abilities(security, address, settings.port)
-        self.ability = Ability("", "", "it is just starting")
+        self.ability = Ability("", "", "the node is still starting")
         self.voter = Voter(directory, node_id, security, self._write_deny_list)
         self._serials: dict[str, str] = {}
         self._admitted = ("", 0.0)
-        """The node that is becoming a learner, and until when it may."""
+        """The node being added as a learner, and when its admission expires."""
         self.embedded: EmbeddedState | None = None
-        """Where the state lies in this node's file."""
+        """Set while the state is in this node's file."""
         self.file_epoch = 0
         self.outside: list[EtcdEngine] = []
-        """Ways to an etcd that the nodes do not run."""
+        """The endpoints of an external etcd, if one is configured."""
         self._remote: dict[str, RemoteEngine] = {}
         self._local = EtcdEngine(self.voter.member)
         decided = self._decided = StateClient(
             node_id, self.engines, lambda: self.collections.reload()
         )
         self.in_cluster = trio.Event()
-        """Set once :attr:`store` is the cluster's state, and not a file that only this node knows."""
+        """Set once :attr:`store` is the cluster's state rather than a standalone file."""
         self._gossip = GossipStore(node_id, network)
         self.mode = Mode(decided, self._gossip, chosen=settings.mode == "gossip")
         self.store = HybridStore(decided, self._gossip, self.mode)
@@ -145,14 +143,14 @@ class Service:
         self._growing = trio.CancelScope()
         self._growth_pause = trio.Lock()
         self._found_failure = ""
-        """Why etcd did not answer when the state was to move into it."""
+        """Why etcd did not respond when the state was to migrate into it."""
         self._crl_failure = ""
         self._idle_since: float | None = None
-        """Since when the node's etcd serves nobody."""
+        """When this node's etcd became leaderless and unlisted."""
         self._nursery: trio.Nursery | None = None
         network.watch_expulsions(self._expelled)
 
-    # --- The ways to the state ---------------------------------------------------------------------
+    # --- Engines ------------- ---------------------------------------------------------------------
 
     def engines(self) -> Sequence[Engine]:
         if self.outside:
@@ -170,8 +168,7 @@ class Service:
 
     @property
     def file(self) -> EmbeddedState | None:
-        """This node's file, while the state is there. One that knew no other node has had a state of its own,
-        which counts no more once it knows of the cluster's."""
+        """The local state file, unless the cluster's state has superseded it."""
         keepers = self.keepers.current
         return self.embedded if keepers is None or self._has_file() else None
 
@@ -183,7 +180,7 @@ class Service:
         return self._local if votes and self.voter.running and self._verified else None
 
     def is_voter(self, node_id: str) -> bool:
-        """Whether that node holds the state: as a voter, or in its file while the cluster has no etcd."""
+        """Return whether a node stores the state, as an etcd voter or in its file."""
         keepers = self.keepers.current
         if keepers is None:
             return node_id == self.node_id and self.file is not None
@@ -194,16 +191,16 @@ class Service:
 
     async def _serve(self, handler: RequestHandler, session: PeerSession, body: bytes) -> bytes:
         if not await self.keepers.may_serve(session):
-            return pack(failed(StateAwayError("this node does not have the cluster's state")))
+            return pack(failed(StateAwayError("this node does not have the current cluster state")))
         return await handler(session, body)
 
     @property
     def founds(self) -> bool:
-        """Whether this node's file is the cluster's, and not of a node that knows no other."""
+        """Whether this node's file holds the cluster's state rather than a standalone one."""
         return self.file is not None and self.keepers.current is not None
 
     def _has_file(self) -> bool:
-        """Whether the state begins in this node's file, or is there still."""
+        """Return whether the cluster state belongs in this node's file."""
         keepers = self.keepers.current
         if keepers is not None:
             return keepers.engine == "embedded" and keepers.nodes == (self.node_id,)
@@ -211,21 +208,17 @@ class Service:
 
     @property
     def is_founder(self) -> bool:
-        """Whether a new cluster's state begins on this node."""
+        """Whether this node bootstraps the state of a new cluster."""
         certificates = self._security.certificates
-        # Every voter holds the CA key, but only one node has made the CA.
+        # Every voter holds the CA key, but only one node created the CA.
         return (
             certificates.holds_authority and certificates.joined is None
         ) or self.settings.founder
 
-    # --- Life --------------------------------------------------------------------------------------
+    # --- Lifecycle---------------------------------------------------------------------------------
 
     async def open(self) -> None:
-        """Find out where the state is.
-
-        Raises:
-          DatabaseError, VoterError: what this node has of it cannot be used.
-        """
+        """Locate the cluster state and open its local files. Raises DatabaseError or VoterError."""
         if self.settings.endpoints:
             self.outside = [EtcdEngine(member) for member in outside_members(self.settings)]
             self.in_cluster.set()
@@ -246,7 +239,7 @@ class Service:
             else:
                 self.embedded, self.file_epoch = embedded, head.epoch
                 if seating is not None:
-                    # Cut short while the state was moved into it: what it has may be half of it.
+                    # The migration to etcd was interrupted, so etcd's data may be partial.
                     await self.voter.unseat()
 
     async def run(self) -> None:
@@ -265,8 +258,7 @@ class Service:
             await self._close_connections()
 
     async def _close_connections(self) -> None:
-        """Called when the tasks above have ended, and again when etcd has: peers and other components
-        may have used it in between."""
+        """Close the connections to etcd. Repeated after etcd stops, as others may reopen them."""
         with trio.CancelScope(shield=True):
             await self.serving.aclose()
             for member in (self.voter.member, *(engine.member for engine in self.outside)):
@@ -284,8 +276,11 @@ class Service:
             nursery.start_soon(Addresses(self, self._security).run)
 
     async def _start_voter(self, nursery: trio.Nursery) -> None:
-        """The only voter needs nobody for a quorum, even if its data is from a backup. So it first asks the
-        node with the copy, which may have a newer list or newer changes."""
+        """Start the local etcd, discarding its data if a learner has a newer revision.
+
+        A sole voter forms a quorum by itself, even with data from a backup, so it first asks the
+        learners for a newer list or newer changes.
+        """
         keepers, copied = self.keepers.current, 0
         if keepers is not None and keepers.nodes == (self.node_id,) and keepers.copies:
             reports = await self.keepers.survey(keepers.copies)
@@ -309,21 +304,21 @@ class Service:
 
     @contextlib.asynccontextmanager
     async def growth_paused(self) -> AsyncIterator[None]:
-        """Change no voters and publish no list meanwhile."""
+        """Suspend membership changes and publication of the voter list."""
         async with self._growth_pause:
             self._growing.cancel()
             yield
 
     async def _replacing(self, known: Keepers | None, offered: Keepers) -> None:
-        """Stop using what this node has of another state than the one that a peer has *offered*."""
+        """Stop using local state that the *offered* voter list supersedes."""
         another = known is None or not same_store(offered, known)
         named = offered.engine == "embedded" and offered.nodes == (self.node_id,)
         if self.embedded is not None and not (named and offered.epoch == self.file_epoch):
-            logger.info("the cluster has a shared state already: this node's file is not used")
+            logger.info("the cluster already has a state; ignoring this node's state file")
             self._growing.cancel()
             unused, self.embedded, another = self.embedded, None, True
             if named:
-                # Or the next boot would take it for the file that is lost.
+                # Otherwise the next boot would mistake it for the lost file.
                 with contextlib.suppress(NovaCronError):
                     await unused.move_out()
             await unused.close()
@@ -336,11 +331,11 @@ class Service:
             self.collections.reload()
 
     async def set_etcd_aside(self) -> None:
-        """Stop this node's etcd for good, and keep its data for the operator."""
+        """Remove this node's etcd member, keeping its data in quarantine for the operator."""
         await self.voter.stop()
         with contextlib.suppress(OSError):
             kept = await trio.to_thread.run_sync(self.directory.quarantine, self.voter.directory)
-            logger.warning("the data of this node's etcd is outdated; it is in %s", kept)
+            logger.warning("moved this node's outdated etcd data to %s", kept)
         await self.voter.unseat()
 
     def _expelled(self, node_id: str, why: NovaCronError) -> None:
@@ -354,12 +349,12 @@ class Service:
             await self.embedded.close()
 
     async def _look(self) -> None:
-        """See what has changed on this host, and keep its etcd well."""
+        """Poll and maintain the local etcd, and recheck whether this node can vote."""
         while True:
             if self.voter.running:
                 await self._update_deny_list()
                 try:
-                    # An etcd that was started without a quorum accepts, and does not answer.
+                    # An etcd started without a quorum accepts connections but does not respond.
                     with trio.fail_after(ANSWER_SECONDS):
                         standing = await self.voter.member.standing()
                     self._serves, self._revision = standing.leader != 0, standing.revision
@@ -367,7 +362,7 @@ class Service:
                     await look_after(self.voter, standing)
                 except (StateError, trio.TooSlowError) as exc:
                     self._serves, self._revision = False, 0
-                    logger.debug("etcd of this node: %s", exc)
+                    logger.debug("local etcd check failed: %s", exc)
                 await restart_if_outdated(self.voter, self._turn())
             if self.voter.seating is not None:
                 _VOTES.set(float(self._serves))
@@ -376,12 +371,12 @@ class Service:
             self.ability = await trio.to_thread.run_sync(self._abilities.find)
 
     async def admit(self, node_id: str) -> None:
-        """Open this node's etcd to a new learner, which is on no list before it has started."""
+        """Let a new learner connect to this node's etcd before it appears on the voter list."""
         self._admitted = node_id, time.monotonic() + LEAVES_AFTER
         await self._update_deny_list()
 
     def _write_deny_list(self) -> None:
-        """Blocks."""
+        """Write the list of certificates that etcd must reject. Blocks."""
         keepers, (admitted, until) = self.keepers.current, self._admitted
         allowed = {self.node_id, *((*keepers.nodes, *keepers.copies) if keepers else ())}
         if time.monotonic() < until:
@@ -389,7 +384,7 @@ class Service:
         self.voter.deny_list.update(allowed, self._serials)
 
     async def _update_deny_list(self) -> None:
-        """Also without a quorum: a revoked peer must be refused then, too."""
+        """Refresh etcd's certificate deny list, even without a quorum."""
         issued = self.collections.view(CERTIFICATES).values()
         self._serials = {one.serial: one.node_id for one in issued}
         self._serials |= {one.serial: one.node_id for one in self.network.sessions()}
@@ -397,7 +392,7 @@ class Service:
             await trio.to_thread.run_sync(self._write_deny_list)
         except OSError as exc:
             if exc.strerror != self._crl_failure:
-                logger.warning("cannot give etcd the list of certificates to refuse: %s", exc)
+                logger.warning("cannot update etcd's certificate deny list: %s", exc)
             self._crl_failure = exc.strerror or ""
         else:
             self._crl_failure = ""
@@ -409,22 +404,22 @@ class Service:
 
     @property
     def trouble(self) -> str:
-        """Why this node cannot keep the state as it should; empty where it does, or need not."""
+        """The problem to report in the health check, or an empty string."""
         keepers = self.keepers.current
         if self.file is not None:
             failure = self._etcd_failure()
-            return f"etcd of this node does not run: {failure}" if failure else ""
+            return f"etcd is not running on this node: {failure}" if failure else ""
         if keepers is not None and not any(map(self.network.session, keepers.nodes)):
             for node in self.keepers.refused():
-                return f"{self.name_of(node)} names other voters, but no known voter confirms that"
+                return f"{self.name_of(node)} reports a different voter list, which no known voter confirms"
         if keepers is None or self.node_id not in keepers.nodes:
             return ""
         if self.voter.running:
-            return "" if self._serves else "the voters that are reached are no majority"
-        return f"etcd of this node does not run: {self._etcd_failure() or 'it is just starting'}"
+            return "" if self._serves else "cannot reach a quorum"
+        return f"etcd is not running on this node: {self._etcd_failure() or 'still starting'}"
 
     def _etcd_failure(self) -> str:
-        """Why this node's etcd cannot start or keeps exiting; empty where it runs, or need not."""
+        """Return why the local etcd cannot start or keeps exiting, or an empty string."""
         if self.file is not None:
             return self.voter.failure or self._found_failure
         keepers = self.keepers.current
@@ -440,7 +435,7 @@ class Service:
         return f"{failure}; {why_not}" if failure and why_not and not self.ability.url else failure
 
     async def _leave(self) -> None:
-        """A member that was taken out while its node was away ends as soon as it is started, for ever."""
+        """Delete the local etcd member if the cluster removed it while this node was down."""
         keepers = self.keepers.current
         now = trio.current_time()
         if (
@@ -457,18 +452,16 @@ class Service:
             except StateError:
                 return
             if revision.epoch < keepers.epoch:
-                # The cluster went on without this member, and perhaps others that have come back with it.
-                logger.warning(
-                    "what this node kept of the shared state is of the past, and is removed"
-                )
+                # The cluster was recovered without this member, and any that returned with it.
+                logger.warning("removing this node's outdated copy of the cluster state")
                 await self.voter.unseat()
         elif self._idle_since is None:
             self._idle_since = now
         elif now - self._idle_since > LEAVES_AFTER:
-            logger.info("this node keeps the shared state no more")
+            logger.info("this node is no longer an etcd member; removing its data")
             await self.voter.unseat()
 
-    # --- Seats -------------------------------------------------------------------------------------
+    # --- Membership --------------------------------------------------------------------------------
 
     @property
     def member(self) -> Member | None:
@@ -500,29 +493,29 @@ class Service:
         )
 
     def name_of(self, node_id: str) -> str:
-        """As people call it."""
+        """Return a node's name, or its short id if it has none."""
         names = {row["node_id"]: row["name"] for row in self.network.nodes()}
         return names.get(node_id) or node_id[:8]
 
     async def restart_voter(self, *, alone: bool) -> None:
-        """Start this node's etcd anew; *alone*: as the only member, whoever else there was."""
+        """Restart the local etcd; with *alone*, force it to be the only member."""
         assert self._nursery is not None
         await self.voter.stop()
         self._nursery.start_soon(partial(self.voter.run, alone=alone))
         await self.voter.wait_started()
 
     async def adopt_file(self, embedded: EmbeddedState, keepers: Keepers) -> None:
-        """Keep the state in *embedded* from now on, and not in etcd."""
+        """Switch the cluster state from etcd to the file *embedded*."""
         with trio.CancelScope(shield=True):
             async with self.growth_paused():
                 self.embedded, self.file_epoch = embedded, keepers.epoch
-                # The list first: after a crash, etcd's data is the only copy until the list names the file.
+                # List first: until it names the file, a crash leaves etcd's data as the only copy.
                 await self.keepers.adopt(keepers)
                 self.collections.reload()
                 await self.voter.unseat()
 
     async def found(self) -> None:
-        """Move the state into an etcd of this node."""
+        """Start the first etcd member on this node and migrate the state file into it."""
         embedded = self.embedded
         assert embedded is not None
         url = self.ability.url
@@ -531,7 +524,7 @@ class Service:
         try:
             await self.voter.wait_started()
         except VoterError as exc:
-            self._found_failure = f"no answer ({exc.why})"
+            self._found_failure = f"no response ({exc.why})"
             raise
         self._found_failure = ""
         await self.voter.note(seating._replace(id=(await self.voter.member.standing()).id))
@@ -547,10 +540,10 @@ class Service:
         self.embedded = None
         await embedded.close()
         self._serves = True
-        logger.info("the shared state has moved from this node's file into its etcd")
+        logger.info("migrated the cluster state from the local file to etcd")
 
     async def take_seat(self, session: PeerSession, body: bytes) -> bytes:
-        """Handler of :data:`~novacron.cluster.state.messages.SEAT`."""
+        """Handle ``state.seat``: start or remove this node's etcd member."""
         try:
             asked = unpack(body)["seating"]
             # The leader may have published its list a moment ago.

@@ -1,4 +1,4 @@
-"""How the shared state is, as any node can tell: who keeps it, and what a lost node would mean now."""
+"""Builds the cluster status: the voters, the leader and the current fault tolerance."""
 
 from __future__ import annotations
 
@@ -14,9 +14,8 @@ from novacron.component import JsonObject
 from novacron.errors import NovaCronError
 
 MOST_OTHERS = 12
-"""Nodes without a seat that are asked why they have none."""
 REACHED_WITHIN = 1.0
-_ALONE = "the state lies in a file of one node, which knows no other"
+_ALONE = "standalone node; the cluster state is in a local file"
 
 
 async def describe(service: Service) -> JsonObject:
@@ -32,25 +31,27 @@ async def describe(service: Service) -> JsonObject:
 
 
 async def _among_nodes(service: Service) -> tuple[JsonObject, list[str]]:
-    """The view, and a sentence for each node whose etcd should run and fails."""
+    """Return the status of a state hosted by the nodes, and a message per failing etcd."""
     rows = service.network.nodes()
     names = {row["node_id"]: row["name"] or row["node_id"][:8] for row in rows}
     keepers = service.keepers.current
     if keepers is None:
         if service.embedded is None:
-            return _view("unknown", "no node has said yet where the state lies", [], [], "", ""), []
+            return _view(
+                "unknown", "no peer has reported where the cluster state is yet", [], [], "", ""
+            ), []
         why = _ALONE if len(rows) < 2 else _unfounded(service)
         keepers = Keepers(0, 0, "embedded", (service.node_id,))
     elif keepers.engine == "embedded":
-        why = "the state lies in a file of one node"
+        why = "the cluster state is in a file on one node"
     else:
-        why = f"etcd keeps the state on {len(names.keys() & keepers.nodes)} of {len(rows)} nodes"
+        why = f"etcd replicates the cluster state on {len(names.keys() & keepers.nodes)} of {len(rows)} nodes"
     seated = [*keepers.nodes, *keepers.copies]
     for node in seated:
         if node in service.network.members.removed:
-            # A reinstalled host may have the same name by now.
+            # A reinstalled host may have reused the name.
             names[node] = f"{service.network.members.name_of(node)} (removed)"
-            why += f"; the place of {names[node]} goes to the next node that can vote"
+            why += f"; the next eligible node will replace {names[node]}"
     others = [row["node_id"] for row in rows if row["node_id"] not in seated]
     said = await _survey(service, [*seated, *others[:MOST_OTHERS]])
     seats = [
@@ -59,8 +60,7 @@ async def _among_nodes(service: Service) -> tuple[JsonObject, list[str]]:
     ]
     leader = _leader(keepers, seats, said)
     failures = [
-        f"{'etcd' if keepers.engine == 'etcd' or _up(keepers, node, said) else 'the state'} "
-        f"on {names.get(node, node[:8])} fails: {said[node].failure}"
+        f"{'etcd' if keepers.engine == 'etcd' or _up(keepers, node, said) else 'the state file'} on {names.get(node, node[:8])} is failing: {said[node].failure}"
         for node in seated
         if node in said and said[node].failure
     ]
@@ -77,11 +77,8 @@ async def _among_nodes(service: Service) -> tuple[JsonObject, list[str]]:
 
 def _unfounded(service: Service) -> str:
     if service.is_founder:
-        return "this node waits for its peers to say whether the cluster has a shared state already"
-    return (
-        "this node shares it with nobody: certificates come from outside, so one node has to be "
-        "named by dwcp.ass.founder"
-    )
+        return "waiting for peers to report whether a cluster state already exists"
+    return "the state is not shared: with external certificates, dwcp.ass.founder must be set on one node"
 
 
 async def _survey(service: Service, nodes: list[str]) -> dict[str, About]:
@@ -109,7 +106,7 @@ def _up(keepers: Keepers, node: str, said: dict[str, About]) -> bool:
     about = said.get(node)
     if about is None:
         return False
-    # One that runs and does not serve is there, and waits for the others.
+    # A member that runs but does not serve is up, and waiting for a quorum.
     return not about.failure.startswith(DATA_MISSING) and (
         keepers.engine == "embedded" or about.state != "down"
     )
@@ -139,12 +136,12 @@ def _row(seat: Seat, names: dict[str, str], about: About | None, leader: str | N
 
 
 def _other(node: str, names: dict[str, str], about: About | None) -> JsonObject:
-    why = "it does not answer, or its release is older" if about is None else about.why_not
+    why = "the node is unreachable or runs an older release" if about is None else about.why_not
     return {"node_id": node, "name": names.get(node, node[:8]), "cannot_vote": why}
 
 
 async def _outside(service: Service) -> JsonObject:
-    """An etcd that the nodes do not run is asked itself."""
+    """Return the status of an external etcd by querying each endpoint."""
     seats, rows, why = [], [], ""
     for engine in service.outside:
         up, leads, version = False, False, ""
@@ -169,7 +166,7 @@ async def _outside(service: Service) -> JsonObject:
             }
         )
     names = {seat.node: seat.node for seat in seats}
-    told = f"dwcp.ass.endpoints names an etcd that runs already{why}"
+    told = f"using the external etcd at dwcp.ass.endpoints{why}"
     return _view("raft", told, rows, [], loss(seats, names, 0), "")
 
 

@@ -1,13 +1,12 @@
-"""The interface of the shared state: small values under keys, changed by compare-and-swap, and watched.
+"""The cluster state interface: a key-value store with compare-and-swap and watches.
 
-Whoever reads says how sure it has to be:
+Each read chooses its consistency:
 
-* ``linearizable``: what was there when the answer was given, or later. It needs a majority of the voters.
-* ``eventual``: what the node that answers knows, perhaps of some time ago. It needs that node alone.
+* ``linearizable``: reflects every commit completed before the read. Needs a quorum.
+* ``eventual``: whatever the responding node has, possibly stale. Needs only that node.
 
-Decide by :meth:`StateStore.commit`, not by what was read: a process that was paused goes on with what it
-read before. The revision of a change is a fencing token: it only grows, also where the state was put back to
-an older copy.
+Decide with :meth:`StateStore.commit`, not with a read: a paused process resumes with stale data. A
+commit's revision is a fencing token: it only increases, even across a restore.
 """
 
 from __future__ import annotations
@@ -24,24 +23,24 @@ Reads = Literal["linearizable", "eventual"]
 LONGEST_KEY: Final = 512
 LARGEST_VALUE: Final = 512 * 1024
 LARGEST_COMMIT: Final = 768 * 1024
-"""Bytes of all keys and values of a commit: it fits a frame between nodes, and what etcd takes."""
+"""All keys and values together; fits both a peer frame and an etcd request."""
 MOST_CHANGES: Final = 100
-"""Changes of one commit, and keys that it compares; etcd takes 128."""
+"""Per commit, for changes and conditions each; etcd allows 128."""
 WITHIN: Final = 15.0
-"""Seconds for a call where nothing else is said: a new leader is there after 1 to 3."""
+"""Covers a leader election, which takes 1 to 3 s."""
 CLUSTER_PREFIX: Final = "cluster/"
-"""Of the keys about the state itself, which only the nodes that hold it may change."""
+"""Keys about the state itself, which only etcd members may change."""
 STARTED_OVER: Final = "cluster/started-over"
-"""Exists in a state that an operator has put in the place of a lost one."""
+"""Exists in a state that an operator created to replace a lost one."""
 AWAITS_START_OVER: Final = "vm/awaits-start-over/"
-"""Before the id of each node whose fail-over VMs belong to another state."""
+"""Followed by the id of each node whose fail-over VMs belong to another state."""
 
 
 class Revision(Record):
-    """When something was changed. Later ones are greater, as tuples are."""
+    """The version of a change, ordered by epoch and then number."""
 
     epoch: int
-    """Grows when the state was put back to an older copy, and when it moved to another engine."""
+    """Increases when the state is restored or migrates to another engine."""
     number: int
 
 
@@ -53,56 +52,56 @@ class Entry(Record):
 
 
 class Change(Record):
-    """Something that has happened."""
+    """A watch event: a key was written or deleted."""
 
     key: str
     value: bytes | None
-    """None: the key was deleted."""
+    """None if the key was deleted."""
     revision: Revision
 
 
 class Put(Record):
-    """A value that is to be there."""
+    """A write of one key."""
 
     key: str
     value: bytes
 
 
 class Delete(Record):
-    """A key that is to be gone; harmless where it is."""
+    """A deletion of one key, which need not exist."""
 
     key: str
 
 
 class Expect(Record):
-    """A key that has to be as it was when it was read."""
+    """A commit condition: the key is unchanged since it was read."""
 
     key: str
     revision: Revision | None
-    """The revision of the key's last change; None: there must be none."""
+    """The revision of the key's last change; None if the key must not exist."""
 
 
 class Listing(Record):
     entries: tuple[Entry, ...]
-    """In the order of their keys."""
+    """Sorted by key."""
     revision: Revision
-    """Watch from here, and nothing is missed."""
+    """A watch from this revision misses no change."""
 
 
 class Watch(Protocol):
-    """Changes as they happen, in their order and without gaps; left by ``async with``."""
+    """An ordered, gapless stream of changes; use it with ``async with``."""
 
     @property
     def position(self) -> Revision:
-        """All up to here was returned: where another watch can go on."""
+        """The revision up to which changes were returned, from which a new watch can resume."""
         ...
 
     async def next(self) -> Sequence[Change]:
-        """Wait for changes. All changes of one commit come together. May be cancelled and called again.
+        """Wait for changes; those of one commit arrive together. Safe to cancel and call again.
 
         Raises:
-          StateCompactedError: what comes next is not kept any more.
-          StateAwayError: for a while there was nobody to watch. Calling again goes on where it stopped.
+          StateCompactedError: the next revision has been compacted.
+          StateUnavailableError: no endpoint was available for a while; call again to resume.
         """
         ...
 
@@ -117,9 +116,11 @@ class Watch(Protocol):
 
 
 class StateStore(Protocol):
-    """The state. *within* is the seconds for the whole call. Besides what is named, every call raises
-    StateAwayError where nobody can answer in that time, and each that changes something
-    StateUnknownError where it may have been done."""
+    """The cluster's key-value store; *within* is a call's total timeout in seconds.
+
+    Every call raises StateUnavailableError on a timeout, or StateUnknownError if a write may have
+    been applied.
+    """
 
     async def get(
         self, key: str, reads: Reads = "linearizable", *, within: float = WITHIN
@@ -128,7 +129,7 @@ class StateStore(Protocol):
     async def list(
         self, prefix: str, reads: Reads = "linearizable", *, within: float = WITHIN
     ) -> Listing:
-        """All keys that begin with *prefix*, as they were at one moment."""
+        """Return a consistent snapshot of all entries whose keys start with *prefix*."""
         ...
 
     async def put(self, key: str, value: bytes, *, within: float = WITHIN) -> Revision:
@@ -144,60 +145,63 @@ class StateStore(Protocol):
         *,
         within: float = WITHIN,
     ) -> Revision | None:
-        """Make all *changes* if all is as *expected*, else none, and return None. Done once, however
-        often it had to be sent.
+        """Atomically apply *changes* if all *expected* revisions match; otherwise return None.
+
+        A commit is applied at most once, however often it is resent.
 
         Raises:
-          StateInvalidError: it is too large, names a key twice, or a key or value is none.
-          StateFullError: there is no room.
+          StateInvalidError: the commit is too large, repeats a key, or has an invalid key.
+          StateFullError: the state is out of space.
         """
         ...
 
     def watch(self, prefix: str, after: Revision) -> Watch:
-        """Changes of keys that begin with *prefix*, made after the revision *after*."""
+        """Watch the keys that start with *prefix* for changes after revision *after*."""
         ...
 
 
 def _made(revision: Revision | None) -> Revision:
-    assert revision is not None, "a change that expects nothing is not refused"
+    assert revision is not None, "an unconditional commit cannot conflict"
     return revision
 
 
 def compacted(prefix: str, after: Revision) -> StateCompactedError:
     return StateCompactedError(
         f"cannot watch {prefix} from {after.epoch}.{after.number}",
-        why="the changes since then are not kept",
-        remedy="list anew, and watch from there",
+        why="the revision has been compacted",
+        remedy="list again and watch from there",
     )
 
 
 def check_key(key: str) -> None:
-    """Raises StateInvalidError: *key* is none."""
+    """Raise StateInvalidError if *key* is not a valid cluster state key."""
     if not 0 < len(key) <= LONGEST_KEY or not key.isascii() or not key.isprintable() or " " in key:
         raise StateInvalidError(
-            f"{key[:64]!r} is no key of the shared state",
-            why=f"a key has 1 to {LONGEST_KEY} printable ASCII characters and no spaces",
+            f"invalid cluster state key {key[:64]!r}",
+            why=f"a key must have 1 to {LONGEST_KEY} printable ASCII characters and no spaces",
         )
 
 
 def check_commit(expected: Sequence[Expect], changes: Sequence[Put | Delete]) -> None:
-    """Raises StateInvalidError: see :meth:`StateStore.commit`."""
+    """Raise StateInvalidError if a commit is too large or has invalid or duplicate keys."""
     for named in (expected, changes):
         for item in named:
             check_key(item.key)
         if len(named) > MOST_CHANGES:
-            raise _too_much(f"it has {len(named)} keys, and {MOST_CHANGES} are the most")
+            raise _too_much(f"the commit has {len(named)} keys; the limit is {MOST_CHANGES}")
         if len({item.key for item in named}) < len(named):
-            raise _too_much("it names a key twice")
+            raise _too_much("the commit contains a duplicate key")
     total = 0
     for change in changes:
         size = len(change.value) if isinstance(change, Put) else 0
         if size > LARGEST_VALUE:
-            raise _too_much(f"the value of {change.key} has {size} bytes, of {LARGEST_VALUE}")
+            raise _too_much(
+                f"the value of {change.key} has {size} bytes; the limit is {LARGEST_VALUE}"
+            )
         total += size + len(change.key)
     if total > LARGEST_COMMIT:
-        raise _too_much(f"it has {total} bytes, and {LARGEST_COMMIT} are the most")
+        raise _too_much(f"the commit has {total} bytes; the limit is {LARGEST_COMMIT}")
 
 
 def _too_much(why: str) -> StateInvalidError:
-    return StateInvalidError("a change of the shared state is refused", why=why)
+    return StateInvalidError("invalid write to the cluster state", why=why)
