@@ -40,8 +40,7 @@ def register(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) ->
     explained = action(
         "explain",
         "Explain a configuration key",
-        "Show a key's value, its source (file and line, variable, flag, profile), default, meaning, "
-        "what it accepts, and whether SIGHUP applies it.",
+        "Show a key's value, source (file and line, variable, flag, profile), default, meaning and accepted values, and whether SIGHUP applies a change.",
         "novacron config explain api.port",
     )
     explained.add_argument("key", metavar="KEY", help="dotted key, e.g. boot.criticality.cache")
