@@ -13,8 +13,8 @@ from novacron.http.asgi import SECURITY_HEADERS, Message, Receive, Scope, Send, 
 from novacron.security import Principal
 
 LINGER = 1.0
-"""How long to read and discard a rejected body. Closing at once would reset the connection, and the
-reset can overtake the error response (RFC 9112 9.6)."""
+"""How long to read and discard a rejected body before closing the connection. An immediate close
+sends a reset, which can overtake the error response (RFC 9112 9.6)."""
 LINGER_BYTES = 8 * 1024 * 1024
 
 

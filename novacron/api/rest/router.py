@@ -69,7 +69,7 @@ class Router:
                 allowed.add(operation.method)
         if not allowed:
             raise RouteNotFoundError(
-                f"no route matches {path[:200]}",
+                f"there is nothing at {path[:200]}",
                 remedy="see /api/v1/openapi.json for the available routes",
             )
         if "GET" in allowed:
