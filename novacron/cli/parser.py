@@ -1,4 +1,4 @@
-"""The parser, put together from the modules that own the commands."""
+"""Builds the argument parser from the modules that define the commands."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from novacron.cli import COMMANDS
 from novacron.cli.manual import Formatter, Parser, manual
 from novacron.config.options import add_configuration_options
 
-_DESCRIPTION = "Run, ask and look after a NovaCron node."
+_DESCRIPTION = "Run and manage NovaCron nodes and their VMs."
 
 WATCHED = {
     **dict.fromkeys(("status", "components", "health", "environment", "peers", "dwcp", "mode"), ""),
@@ -23,20 +23,20 @@ WATCHED = {
     **dict.fromkeys(("task list", "trash list"), "task"),
     "nodes": "node",
 }
-"""The commands that take ``--watch``, and the kind of event that has each look again at once."""
+"""Maps each command with ``--watch`` to the event kind that triggers an immediate refresh."""
 
 
 def build_parser(arguments: Sequence[str] | None = None) -> argparse.ArgumentParser:
-    """The parser for *arguments*: with one command when they name it, with all otherwise."""
+    """Build the parser for the command in *arguments*, or for all commands if there is none."""
     parser = Parser(
         prog="novacron",
         description=_DESCRIPTION,
         formatter_class=Formatter,
         epilog=manual(
             examples=[
-                ("novacron boot", "start a node on its defaults"),
-                ("novacron status", "how the node on this host is"),
-                ("novacron config explain api.port", "what a key is and who set it"),
+                ("novacron boot", "start a node with the default settings"),
+                ("novacron status", "show the local node's status"),
+                ("novacron config explain api.port", "explain a configuration key"),
             ],
             files={
                 "DATA_DIR/run/node.json": "addresses of the running node",
@@ -53,8 +53,8 @@ def build_parser(arguments: Sequence[str] | None = None) -> argparse.ArgumentPar
     )
     wanted = arguments[0] if arguments else ""
     if wanted not in COMMANDS:
-        # For the help alone, since split_leading has taken them: argparse would hold the command's own
-        # options against them, and find `vm console --log` ambiguous.
+        # Only for the help, since split_leading has consumed them. With a command, argparse would
+        # match its options against these and find `vm console --log` ambiguous.
         _add_leading_options(parser)
     subparsers = parser.add_subparsers(dest="command", metavar="COMMAND", required=True)
     modules = [COMMANDS[wanted]] if wanted in COMMANDS else list(dict.fromkeys(COMMANDS.values()))
@@ -75,7 +75,7 @@ def _add_watch(parser: argparse.ArgumentParser) -> None:
             "-w",
             "--watch",
             action="store_true",
-            help="show it again whenever something changes; with --json an object a line",
+            help="refresh on every change; with --json, one object per line",
         )
         parser.set_defaults(woken_by=kind, show=parser.get_default("run"), run=_show)
 
@@ -89,14 +89,14 @@ def _show(args: argparse.Namespace) -> int:
 
 
 def _add_leading_options(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("--context", metavar="CONTEXT", help="the cluster to ask")
+    parser.add_argument("--context", metavar="CONTEXT", help="cluster to connect to")
     add_configuration_options(parser)
 
 
 def split_leading(arguments: Sequence[str]) -> tuple[list[str], list[str]]:
-    """The options that say which configuration, and the command with what follows it.
+    """Split *arguments* into the leading configuration options and the command.
 
-    Raises SystemExit on wrong usage.
+    Raises SystemExit on a usage error.
     """
     parser = Parser(prog="novacron", add_help=False, allow_abbrev=False)
     _add_leading_options(parser)
@@ -106,8 +106,7 @@ def split_leading(arguments: Sequence[str]) -> tuple[list[str], list[str]]:
 
 
 def add_leading(args: argparse.Namespace, leading: Sequence[str]) -> None:
-    """Have *leading*, from before the command, count in *args* as if it stood first behind it. A command
-    that reads no configuration leaves it alone."""
+    """Merge the options given before the command into *args*, if it reads a configuration."""
     if not leading or not hasattr(args, "settings"):
         return
     parser = argparse.ArgumentParser()

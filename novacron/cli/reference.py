@@ -1,7 +1,7 @@
-"""``docs/reference/cli.md``, generated from the parsers.
+"""Generates ``docs/reference/cli.md`` from the argument parsers.
 
-``python -m novacron.cli.reference`` writes it anew. Made from what the parsers hold and not from
-their help: Python's releases lay that out differently, and the page must not change with them.
+Run ``python -m novacron.cli.reference`` to rewrite it. It reads the parsers' data rather than their
+help text, whose layout differs between Python releases.
 """
 
 from __future__ import annotations
@@ -14,13 +14,13 @@ from pathlib import Path
 from novacron.cli.parser import build_parser
 
 COMMON_FROM = 10
-"""An option that this many commands share, word for word, is explained once."""
+"""An identical option on at least this many commands is documented once."""
 GROUPS = {"configuration": "configuration", "node": "connection"}
-"""Option groups that the page names as a whole: their titles in the parsers, and on the page."""
+"""Option groups that are documented as a whole: parser title to title on the page."""
 
 
 def pages(parser: argparse.ArgumentParser) -> Iterator[argparse.ArgumentParser]:
-    """*parser* and those of its commands, each before its own."""
+    """Yield *parser* and all its subcommand parsers, parents first."""
     yield parser
     for action in parser._actions:
         if isinstance(action, argparse._SubParsersAction):
@@ -29,7 +29,7 @@ def pages(parser: argparse.ArgumentParser) -> Iterator[argparse.ArgumentParser]:
 
 
 def shown_actions(parser: argparse.ArgumentParser) -> list[argparse.Action]:
-    """The arguments and options of *parser* that its help tells."""
+    """Return the arguments and options of *parser* that appear in its help."""
     return [
         action
         for action in parser._actions
@@ -44,7 +44,7 @@ def _metavar(action: argparse.Action) -> str:
 
 
 def words(action: argparse.Action) -> str:
-    """An option with its value, or an argument."""
+    """Format an option with its value, or a positional argument, as in a usage line."""
     if not action.option_strings:
         return _metavar(action)
     value = "" if action.nargs == 0 else f" {_metavar(action)}"
@@ -52,7 +52,7 @@ def words(action: argparse.Action) -> str:
 
 
 def synopsis(parser: argparse.ArgumentParser) -> str:
-    """How the command is called, on one line."""
+    """Return a command's one-line usage synopsis."""
     parts = [parser.prog]
     actions = shown_actions(parser)
     parts += [
@@ -79,7 +79,7 @@ def _row(parser: argparse.ArgumentParser, action: argparse.Action) -> str:
 
 
 def _option_sets(parser: argparse.ArgumentParser) -> Iterator[tuple[str, tuple[str, ...]]]:
-    """Names and table rows of the options: each of :data:`GROUPS` together, the others alone."""
+    """Yield the name and table rows of each option, or of each group in :data:`GROUPS`."""
     shown = [action for action in shown_actions(parser) if action.option_strings]
     for group in parser._action_groups:
         actions = [action for action in group._group_actions if action in shown]
@@ -90,7 +90,7 @@ def _option_sets(parser: argparse.ArgumentParser) -> Iterator[tuple[str, tuple[s
 
 
 def _common(root: argparse.ArgumentParser) -> dict[str, tuple[str, ...]]:
-    """The rows of the common options, by name. A name stands for its most frequent meaning."""
+    """Return the table rows of common options by name, using each name's most frequent form."""
     counts = Counter(options for page in pages(root) for options in _option_sets(page))
     return dict(options for options, count in counts.most_common()[::-1] if count >= COMMON_FROM)
 
@@ -113,7 +113,7 @@ def _rows(parser: argparse.ArgumentParser, common: dict[str, tuple[str, ...]]) -
 
 
 def _manual(epilog: str, shared: list[str]) -> Iterator[str]:
-    """The blocks of :func:`novacron.cli.manual.manual`, except the *shared* ones."""
+    """Render a help epilog as Markdown, omitting the *shared* blocks."""
     for block in epilog.split("\n\n"):
         if not block or block in shared:
             continue
@@ -136,7 +136,7 @@ def _cell(text: str) -> str:
 
 
 def reference_markdown() -> str:
-    """Every command: synopsis, what it does, arguments, examples, files, exit codes."""
+    """Render the command reference: each command's synopsis, arguments, examples and more."""
     lines = [
         "# The novacron command",
         "",
@@ -167,7 +167,7 @@ def reference_markdown() -> str:
 
 
 def path(root: Path) -> Path:
-    """Where it lies in the repository at *root*."""
+    """Return the command reference's path in the repository at *root*."""
     return root / "docs" / "reference" / "cli.md"
 
 

@@ -1,4 +1,4 @@
-"""``novacron boot``, ``stop`` and ``reload``: the node's process on this host."""
+"""``novacron boot``, ``stop`` and ``reload``: control the local node's process."""
 
 from __future__ import annotations
 
@@ -30,16 +30,15 @@ from novacron.node.process_state import read_process_state
 from novacron.system_calls import pidfd_open, pidfd_send_signal
 
 _QUIET = 2.0
-"""Seconds a stop may take before it is said what is waited for."""
+"""How long a stop may take before a progress message is printed."""
 
 _RELOAD_DEADLINE = 30.0
-"""Seconds a node may take to tell how a reload went."""
 
 _PAUSE = 0.05
 
 
 class ForeignNodeError(ApiError, DeniedError):
-    """The node is another user's."""
+    """The node belongs to another user."""
 
     code = "cli.foreign_node"
 
@@ -51,69 +50,63 @@ class StillRunningError(ApiError, TransientError):
 
 
 class NotReloadedError(ApiError, ConflictError):
-    """The node goes on with the configuration it had."""
+    """The reload failed; the node keeps its previous configuration."""
 
     code = "cli.not_reloaded"
 
 
 def register(subparsers: Subparsers) -> None:
-    """Add the three. ``boot`` is only listed: :func:`novacron.cli.main` starts it without parsing."""
+    """Add ``boot``, ``stop`` and ``reload``; ``boot`` is only listed here, not parsed."""
     booting = subparsers.add_parser(
         "boot",
-        help="start a node in this process",
-        description="Start a node. The same as `python -m novacron.boot`, and takes the same "
-        "options: see `novacron boot --help`.",
+        help="Start a node in the foreground",
+        description="Start a node. Equivalent to `python -m novacron.boot`, with the same options: see `novacron boot --help`.",
         formatter_class=Formatter,
         add_help=False,
     )
     booting.set_defaults(run=lambda args: become_node(args.options))
-    booting.add_argument("options", nargs=argparse.REMAINDER, metavar="OPTION", help="of the node")
+    booting.add_argument("options", nargs=argparse.REMAINDER, metavar="OPTION", help="node options")
     add = partial(
         add_node_action,
         subparsers,
-        files={"DATA_DIR/lock": "held by the node; it names the process"},
+        files={"DATA_DIR/lock": "locked by the node; contains its pid"},
     )
     stopping = add(
         "stop",
         stop,
-        "stop the node on this host",
-        "Stop the node of the data directory in order, and wait until it is gone. It first finishes what\n"
-        "is under way (boot.stop). A node that systemd runs stays stopped until `systemctl start`.",
+        "Stop the local node",
+        "Stop the node gracefully and wait until it exits. It first finishes work in progress\n(boot.stop). A node managed by systemd stays stopped until `systemctl start`.",
         [
-            ("novacron stop", "returns when the node is gone"),
-            ("novacron stop --timeout 1m", "do not wait longer; the node goes on stopping"),
+            ("novacron stop", "wait until the node has exited"),
+            ("novacron stop --timeout 1m", "wait at most a minute; the shutdown continues"),
         ],
-        {"0": "the node is gone, or none was running", "1": "it is still there"},
+        {"0": "the node has stopped, or was not running", "1": "the node is still running"},
     )
     stopping.add_argument(
         "--timeout",
         type=duration,
         metavar="TIME",
-        help="wait no longer than that, e.g. 90s (default: until it is gone)",
+        help="maximum time to wait, e.g. 90s (default: no limit)",
     )
-    stopping.add_argument(
-        "--force", action="store_true", help="do not let it finish what is under way"
-    )
+    stopping.add_argument("--force", action="store_true", help="abort work in progress")
     reloading = add(
         "reload",
         reload,
-        "have the node on this host read its configuration again",
-        "Have the node of the data directory read its configuration files again, and tell what it did.\n"
-        "Keys that are marked reloadable are applied; others need a restart. Files that keys name, such as\n"
-        "alert rules and certificates, are read again.",
+        "Reload the local node's configuration",
+        "Make the node reread its configuration files, and report the result. Reloadable keys are\napplied; others need a restart. Files that keys refer to, such as alert rules and\ncertificates, are reread too.",
         [
             ("novacron config check && novacron reload", "apply a changed file"),
-            ("novacron config explain api.port", "whether a key can be reloaded"),
+            ("novacron config explain api.port", "check whether a key is reloadable"),
         ],
         {"1": "a changed key needs a restart, or the configuration was not applied"},
     )
     for parser in (stopping, reloading):
-        parser.add_argument("--json", action="store_true", help="print one JSON document")
+        parser.add_argument("--json", action="store_true", help="print the result as JSON")
         add_configuration_options(parser)
 
 
 class NodeProcess:
-    """The process that holds a data directory; as a descriptor, since its number may come round again."""
+    """The process that locks a data directory, held by pidfd because pids are reused."""
 
     def __init__(self, data: DataDirectory, pid: int, boot_id: str, descriptor: int) -> None:
         self.pid: Final = pid
@@ -122,30 +115,30 @@ class NodeProcess:
         self._descriptor = descriptor
 
     def state(self) -> JsonObject:
-        """Its ``run/process.json``."""
+        """Read the process's ``run/process.json``."""
         return read_process_state(self._data, self._boot_id)
 
     def send(self, number: signal.Signals) -> None:
-        """Raises ForeignNodeError."""
+        """Send a signal to the process. Raises ForeignNodeError if not permitted."""
         try:
             pidfd_send_signal(self._descriptor, number)
         except ProcessLookupError:
-            return  # It has just ended.
+            return  # The process has just exited.
         except PermissionError as exc:
             raise _foreign(self._data, f"process {self.pid}") from exc
 
     def is_gone(self, timeout: float) -> bool:
-        """Whether it has ended; waits for that up to *timeout* seconds."""
+        """Wait up to *timeout_seconds* for the process to exit, and return whether it has."""
         poll = select.poll()
         poll.register(self._descriptor, select.POLLIN)
         return bool(poll.poll(max(0.0, timeout) * 1000))
 
 
 def running_process(data: DataDirectory) -> NodeProcess | None:
-    """The node's on *data*; None where none runs.
+    """Return the node process running on the data directory *data*, or None.
 
     Raises:
-      ForeignNodeError: another user's data directory, which hides it.
+      ForeignNodeError: The directory belongs to another user and is unreadable.
     """
     try:
         file = data.lock.open("rb")
@@ -161,7 +154,7 @@ def running_process(data: DataDirectory) -> NodeProcess | None:
             descriptor = pidfd_open(pid)
         except (ValueError, KeyError, TypeError, ProcessLookupError):
             return None
-    # Looked at once it cannot be exchanged for another any more.
+    # Check only after opening the pidfd, so that the pid cannot be reused in between.
     if not _holds(pid, inode):
         os.close(descriptor)
         return None
@@ -169,8 +162,11 @@ def running_process(data: DataDirectory) -> NodeProcess | None:
 
 
 def _holds(pid: int, inode: int) -> bool:
-    """Whether process *pid* has a lock on the file *inode*. Taking the lock to find out would be in the
-    way of a node that boots just then. The device is not compared: btrfs has two numbers for it."""
+    """Return whether process *pid* holds a lock on the file *inode*.
+
+    Probing by taking the lock would disturb a booting node. The device is not compared: btrfs
+    reports two numbers for it.
+    """
     for line in Path("/proc/locks").read_text().splitlines():
         fields = line.split()
         if "FLOCK" in fields and fields[4] == str(pid) and fields[5].endswith(f":{inode}"):
@@ -185,7 +181,7 @@ def _foreign(data: DataDirectory, what: str) -> ForeignNodeError:
         owner = 0
     return ForeignNodeError(
         f"cannot reach the node on {data.root}",
-        why=f"{what} belongs to {_name_of(owner)}, and this runs as {rights.caller_name()}",
+        why=f"{what} belongs to {_name_of(owner)}, but this command runs as {rights.caller_name()}",
         remedy="run this with sudo",
         key="system.data_dir",
     )
@@ -207,28 +203,28 @@ def stop(args: argparse.Namespace) -> int:
         return print_answer(
             args, {"stopped": False, "pid": None}, f"No node is running on {data.root}."
         )
-    # A second signal forces the stop, which nobody asks for by asking twice.
+    # A second SIGTERM forces the stop, which running this command twice must not do.
     if not node.state().get("stopping"):
         node.send(signal.SIGTERM)
     began = time.monotonic()
     if args.force:
         while not node.state().get("stopping") and not node.is_gone(_PAUSE):
             if time.monotonic() - began > _QUIET:
-                break  # One that boots says nothing yet; two signals at once would be one.
+                break  # A booting node reports nothing yet; two immediate signals would merge.
         node.send(signal.SIGTERM)
     timeout = float("inf") if args.timeout is None else args.timeout
     if not node.is_gone(min(timeout, _QUIET)):
         if not args.json:
             print(
-                f"Process {node.pid} finishes what is under way; `novacron logs -f` shows it.",
+                f"Waiting for process {node.pid} to finish its work; see `novacron logs -f`.",
                 file=sys.stderr,
             )
         while not node.is_gone(min(60.0, began + timeout - time.monotonic())):
             if time.monotonic() >= began + timeout:
                 raise StillRunningError(
-                    f"the node on {data.root} has not stopped within {timeout:g} s",
-                    why=f"process {node.pid} still finishes what is under way",
-                    remedy="`novacron stop` waits on, `novacron stop --force` makes it give that up",
+                    f"the node on {data.root} did not stop within {timeout:g} s",
+                    why=f"process {node.pid} is still finishing its work",
+                    remedy="run `novacron stop` to keep waiting, or `novacron stop --force` to abort that work",
                     key="boot.stop.drain",
                 )
     return print_answer(
@@ -242,9 +238,8 @@ def reload(args: argparse.Namespace) -> int:
     if node is None:
         raise NodeNotRunningError(
             "no node is running",
-            why=f"no process holds the data directory {data.root}",
-            remedy=f"start one with `{start_command(data.root)}`, or name its data directory with "
-            "--data-dir",
+            why=f"no process has locked the data directory {data.root}",
+            remedy=f"start a node with `{start_command(data.root)}`, or give its data directory with --data-dir",
             key="system.data_dir",
         )
     before = node.state().get("reloads", 0)
@@ -253,20 +248,20 @@ def reload(args: argparse.Namespace) -> int:
     while (state := node.state()).get("reloads", 0) == before:
         if node.is_gone(_PAUSE) or time.monotonic() > deadline:
             raise NotReloadedError(
-                "the node was told to reload, and has not said how it went",
-                why="it has ended"
+                "the node did not report the result of the reload",
+                why="the node exited"
                 if node.is_gone(0)
-                else f"it is silent for {_RELOAD_DEADLINE:g} s",
-                remedy="see its log: novacron logs",
+                else f"timed out after {_RELOAD_DEADLINE:g} s",
+                remedy="check the log: novacron logs",
             )
     outcome = state["reload"]
     if args.json:
         print(as_json(outcome))
     elif outcome["problem"]:
         raise NotReloadedError(
-            "the node goes on with the configuration it had",
+            "reload failed; the node keeps its previous configuration",
             why=outcome["problem"],
-            remedy="correct it, see `novacron config check`, and reload again",
+            remedy="correct the configuration (see `novacron config check`) and reload again",
         )
     else:
         _tell(outcome)
@@ -278,11 +273,11 @@ def _tell(outcome: JsonObject) -> None:
     if applied:
         print(f"Applied: {', '.join(applied)}.")
     if refused:
-        print(f"Needs a restart, and stays as it was: {', '.join(refused)}.")
-    # A node of an earlier release names only the components.
+        print(f"Not applied, restart required: {', '.join(refused)}.")
+    # Earlier releases report only the failed components.
     for key, why in outcome.get("errors", {}).items():
-        print(f"Failed, and stays as it was: {key}: {why}")
+        print(f"Failed to apply: {key}: {why}")
     if failed and "errors" not in outcome:
-        print(f"Did not take it: {', '.join(failed)}; `novacron logs` says why.")
+        print(f"Reload failed in: {', '.join(failed)}; see `novacron logs`.")
     if not (applied or refused or failed):
-        print("Nothing has changed.")
+        print("No changes.")

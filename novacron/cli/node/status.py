@@ -1,4 +1,4 @@
-"""Commands that ask the running node: status, components, health, environment, peers, version."""
+"""Node queries: status, components, health, environment, peers and version."""
 
 from __future__ import annotations
 
@@ -16,22 +16,21 @@ from novacron.cli.output.tables import as_json, cell, pairs, table
 from novacron.cli.times import ago, clock
 
 _FILES = {
-    "DATA_DIR/run/node.json": "where the running node serves",
-    "DATA_DIR/secrets/admin.token": "the token sent, unless --token-file names another",
-    "DATA_DIR/pki/ca.pem": "the authority trusted, unless --ca-file names another",
+    "DATA_DIR/run/node.json": "the running node's addresses",
+    "DATA_DIR/secrets/admin.token": "the API token, unless --token-file is given",
+    "DATA_DIR/pki/ca.pem": "the trusted CA, unless --ca-file is given",
 }
 
 UNHEALTHY = 1
 
 
 def register(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    """Add the six commands."""
     _add(
         subparsers,
         "status",
         status,
-        "how the node is",
-        "Show the node's state, since when, what is degraded and why, and where it serves.",
+        "Show the node's status",
+        "Show the node's state, start time, degraded components and listening addresses.",
         [
             ("novacron status", "the node of the default data directory"),
             ("novacron status --json | jq .state", "for scripts"),
@@ -41,50 +40,50 @@ def register(subparsers: argparse._SubParsersAction[argparse.ArgumentParser]) ->
         subparsers,
         "components",
         components,
-        "the node's components",
-        "Show each component's phase, class, state, health, start time and restorations.",
-        [("novacron components", "a table, one line a component")],
+        "List the node's components",
+        "Show each component's phase, class, state, health, start-up time and restorations (automatic restarts).",
+        [("novacron components", "one line per component")],
     )
     health_parser = _add(
         subparsers,
         "health",
         health,
-        "check the node's components",
-        "Ask every component how it is. Exit code 1 when one is unhealthy.",
+        "Check the health of the node's components",
+        "Run the health check of every component. Exits with 1 if one is unhealthy.",
         [
-            ("novacron health", "the latest answers, at most a few seconds old"),
-            ("novacron health --depth full", "look hard, up to five seconds"),
+            ("novacron health", "the latest results, at most a few seconds old"),
+            ("novacron health --depth full", "thorough checks, up to five seconds"),
         ],
-        {"1": "a component is unhealthy, or the node could not be asked"},
+        {"1": "a component is unhealthy, or the node is unreachable"},
     )
     health_parser.add_argument(
         "--depth",
         choices=("shallow", "deep", "full"),
         default="shallow",
-        help="how hard to look: up to 0.1, 1 or 5 seconds (default: %(default)s)",
+        help="check depth: up to 0.1, 1 or 5 seconds (default: %(default)s)",
     )
     _add(
         subparsers,
         "environment",
         environment,
-        "what machine the node found",
-        "Show the facts the node found about its machine and its network.",
+        "Show the detected host and network facts",
+        "Show the facts that the node detected about its host and network.",
         [("novacron environment", "all facts; unknown where a probe timed out")],
     )
     _add(
         subparsers,
         "peers",
         peers,
-        "the node's sessions with others",
-        "Show the nodes this one holds sessions with: address, round trip, jitter and loss.",
-        [("novacron peers", "a table, one line a peer")],
+        "List the connected peers",
+        "List the peers connected to this node: address, round-trip time, jitter and loss.",
+        [("novacron peers", "one line per peer")],
     )
     _add(
         subparsers,
         "version",
         version,
-        "versions of this command and of the node",
-        "Show the version of this command, of its Python, and of the node if one runs.",
+        "Show the client and node versions",
+        "Show the versions of this command, of Python, and of the node if it is running.",
         [("novacron version", "both versions")],
     )
 
@@ -104,7 +103,7 @@ def status(args: argparse.Namespace) -> int:
 
 
 def _readable_status(answer: Mapping[str, Any]) -> dict[str, Any]:
-    """The state first, times and durations to read, and nothing twice."""
+    """Prepare the status for display: state first, readable times, no duplicates."""
     shown = {"state": answer.get("state")}
     for name, value in answer.items():
         if name == "started" and isinstance(value, int | float):
@@ -174,7 +173,7 @@ def peers(args: argparse.Namespace) -> int:
             columns = list(rows[0])
             print(table(columns, [[row.get(column) for column in columns] for row in rows]))
         elif title == "peers":
-            print("no sessions with other nodes")
+            print("no connected peers")
     return 0
 
 
@@ -192,7 +191,7 @@ def version(args: argparse.Namespace) -> int:
 
 
 def items_of(answer: Any, name: str) -> list[Mapping[str, Any]]:
-    """The rows in *answer*: a list, a list under *name*, or a mapping by name."""
+    """Extract the rows from a response: a list, a list under *name*, or a mapping by name."""
     if isinstance(answer, Mapping):
         answer = answer.get(name, answer)
     if isinstance(answer, Mapping):
@@ -203,7 +202,7 @@ def items_of(answer: Any, name: str) -> list[Mapping[str, Any]]:
 
 
 def _short(value: Any) -> Any:
-    """A health object as its state and message; any other value as it is."""
+    """Format a health object as its state and message; return other values unchanged."""
     if isinstance(value, Mapping):
         message = value.get("message")
         return f"{value.get('state', '-')}" + (f" ({message})" if message else "")

@@ -1,4 +1,4 @@
-"""``novacron task``: what a node is doing, and has done."""
+"""``novacron task``: list, watch and cancel background tasks."""
 
 from __future__ import annotations
 
@@ -36,63 +36,56 @@ from novacron.errors import ApiError
 
 
 def register(subparsers: Subparsers) -> None:
-    """Add ``task`` and its actions."""
     actions = add_group(
         subparsers,
         "task",
-        "what nodes are doing: list, watch, cancel",
-        "What takes longer than a moment is a task of a node: it goes on without the command that\n"
-        "started it, and what a failed or cancelled one has made is taken back. Without an action it\n"
-        "lists. An ID may be cut to its first four or more characters.",
+        "List, watch and cancel background tasks",
+        "Long operations run as tasks on a node. A task continues after the command that started it\nexits, and is rolled back if it fails or is cancelled. The default action is `list`. An ID may\nbe shortened to a prefix of at least four characters.",
         [
-            ("novacron task", "those under way"),
-            ("novacron task watch 5f0c", "until it has ended"),
-            ("novacron task cancel 5f0c", "end it, and take back what it made"),
+            ("novacron task", "list active tasks"),
+            ("novacron task watch 5f0c", "wait until the task ends"),
+            ("novacron task cancel 5f0c", "cancel and roll back"),
         ],
     )
     listing = add_node_action(
         actions,
         "list",
         list_tasks,
-        "list the tasks",
-        "List the tasks under way on all nodes. With --json, `tasks` are those of the node that is asked,\n"
-        "and `elsewhere` those of the others.",
+        "List tasks",
+        "List the active tasks of all nodes. With --json, `tasks` holds those of the connected node and\n`elsewhere` those of the other nodes.",
         [
-            ("novacron task list --all", "also those that ended, newest first"),
-            ("novacron task list --node node-b", "those of one node"),
+            ("novacron task list --all", "include finished tasks, newest first"),
+            ("novacron task list --node node-b", "on one node only"),
         ],
     )
-    listing.add_argument("-a", "--all", action="store_true", help="also those that have ended")
+    listing.add_argument("-a", "--all", action="store_true", help="include finished tasks")
 
     watch = add_node_action(
         actions,
         "watch",
         watch_tasks,
-        "watch tasks until they end",
-        "Show how far tasks are until they have ended. Ctrl-C stops the watching, not the tasks.",
-        [("novacron task watch", "all that are under way")],
-        {
-            "0": "all of them are done",
-            "1": "one failed or was cancelled, or a node could not be asked",
-        },
+        "Watch tasks until they finish",
+        "Show the progress of tasks until they finish. Ctrl-C stops watching; the tasks continue.",
+        [("novacron task watch", "all active tasks")],
+        {"0": "all tasks succeeded", "1": "a task failed or was cancelled, or a node is down"},
     )
-    watch.add_argument("ids", nargs="*", metavar="TASK", help="which (default: all under way)")
+    watch.add_argument("ids", nargs="*", metavar="TASK", help="task ids (default: all active)")
     add_quiet_option(watch)
 
     cancel = add_node_action(
         actions,
         "cancel",
         cancel_tasks,
-        "cancel tasks, and take back what they made",
-        "Cancel tasks. It returns when what they had made is taken back.",
-        [("novacron task cancel 5f0c", "as if it had not been started")],
+        "Cancel tasks and roll them back",
+        "Cancel tasks and wait until they are rolled back.",
+        [("novacron task cancel 5f0c", "by id prefix")],
     )
-    cancel.add_argument("ids", nargs="+", metavar="TASK", help="the tasks' ids")
+    cancel.add_argument("ids", nargs="+", metavar="TASK", help="task ids")
     add_quiet_option(cancel)
     add_shared_options(actions)
 
 
-_COLUMNS = ("id", "task", "state", "created", "took", "progress")
+_COLUMNS = ("id", "task", "state", "created", "duration", "progress")
 
 
 def list_tasks(args: argparse.Namespace) -> int:
@@ -105,19 +98,19 @@ def list_tasks(args: argparse.Namespace) -> int:
         every = sorted([*tasks, *elsewhere], key=lambda task: -float(task["created_at"]))
         rows = [[*_row(task)[:-1], task.get("node", "here"), _row(task)[-1]] for task in every]
         columns = (*_COLUMNS[:-1], "node", _COLUMNS[-1])
-        print(table(columns, rows, least=("took", "created"), prose=True))
+        print(table(columns, rows, least=("duration", "created"), prose=True))
     elif not tasks:
-        print("no tasks" if args.all else "no tasks under way; --all lists those that ended")
+        print("no tasks" if args.all else "no active tasks; --all includes finished ones")
     else:
         rows = [_row(task) for task in tasks]
-        print(table(_COLUMNS, rows, least=("took", "created"), prose=True))
+        print(table(_COLUMNS, rows, least=("duration", "created"), prose=True))
     for note in missing_notes(answer, "tasks"):
         print(note)
     return 0
 
 
 def _read(client: NodeClient, state: str) -> Any:
-    """The tasks of all nodes, or of the one that is to answer."""
+    """Fetch the tasks of all nodes, or only of the node selected with ``--node``."""
     if not client.node:
         with suppress(NodeLacksError):
             return client.get(f"cluster/tasks?state={state}")
@@ -152,7 +145,7 @@ def watch_tasks(args: argparse.Namespace) -> int:
             warn_of_missing(answer, "tasks")
             tasks = [*answer["tasks"], *answer.get("elsewhere", [])]
             if not tasks and not (args.json or args.quiet):
-                print("no tasks under way")
+                print("no active tasks")
         tasks = [work.end_of(task) for task in tasks]
     status = _print_ended(args, tasks)
     return FAILED if answer.get("missing_nodes") else status

@@ -1,1 +1,1 @@
-"""Tables, progress and errors as people read them."""
+"""Human-readable output: tables, progress and errors."""

@@ -1,4 +1,4 @@
-"""An error as one block a person can read."""
+"""Formats and prints errors."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from novacron.errors import NovaCronError
 
 
 def error_block(error: NovaCronError) -> str:
-    """What failed, why, what to do, which key; each on its line."""
+    """Format an error with one line each for what failed, why, the remedy and the key."""
     from novacron.config.errors import ConfigInvalidError
 
     if isinstance(error, ConfigInvalidError):

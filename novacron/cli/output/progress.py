@@ -21,11 +21,10 @@ MIN_RATIO = 1.05
 """A lower compression ratio is not shown."""
 _BAR_WIDTH = 24
 _FIGURES_WIDTH = 50
-"""The most columns that the figures after the bar take."""
 
 
 def size(count: float) -> str:
-    """Bytes as a person reads them: ``1.5 GiB``."""
+    """Format a byte count in binary units: ``1.5 GiB``."""
     value = float(count)
     for unit in ("B", "KiB", "MiB", "GiB", "TiB"):
         if value < 1024 or unit == "TiB":
@@ -35,7 +34,7 @@ def size(count: float) -> str:
 
 
 def seconds(count: float) -> str:
-    """A time as a person reads it: ``850 ms``, ``12 s``, ``3 min 20 s``, ``2 h 5 min``."""
+    """Format a duration: ``850 ms``, ``12 s``, ``3 min 20 s``, ``2 h 5 min``."""
     if count < 1:
         return f"{count * 1000:.0f} ms"
     if count < 10:
@@ -49,7 +48,7 @@ def seconds(count: float) -> str:
 
 
 def between(low: str, high: str) -> str:
-    """Two amounts with their units as a range: ``8 to 11 s``, ``50 s to 1 min 5 s``."""
+    """Join two formatted amounts into a range: ``8 to 11 s``, ``50 s to 1 min 5 s``."""
     number, _, unit = low.partition(" ")
     if low == high:
         return low
@@ -57,7 +56,7 @@ def between(low: str, high: str) -> str:
 
 
 def span(low: float, high: float | None) -> str:
-    """How long something will take, in whole seconds that enclose it; *high* None: nobody knows."""
+    """Format a time estimate as a range of whole seconds; *high* is None if unknown."""
     first = f"{int(low)} s" if low < 60 else seconds(low)
     if high is None:
         return f"{first} or more" if low >= 1 else "an unknown time"
@@ -66,7 +65,7 @@ def span(low: float, high: float | None) -> str:
 
 
 def fraction(view: View) -> float:
-    """How much is done, 0.0 to 1.0. Nothing to do counts as done only at the end."""
+    """Return a transfer's progress from 0.0 to 1.0; an empty one is 0.0 until it is done."""
     total, done = view["bytes_total"], view["bytes_done"]
     if view["state"] == "done":
         return 1.0
@@ -74,7 +73,7 @@ def fraction(view: View) -> float:
 
 
 def figures(view: View) -> str:
-    """Percent, bytes, rate, estimate: what fits beside a bar."""
+    """Format a transfer's percentage, bytes, rate and ETA, shown beside its bar."""
     parts = [
         f"{fraction(view):4.0%}",
         f"{size(view['bytes_done'])} of {size(view['bytes_total'])}",
@@ -87,7 +86,7 @@ def figures(view: View) -> str:
 
 
 def details(view: View) -> str:
-    """State, streams, bytes on the wire, files: the second line."""
+    """Format a transfer's state, streams, wire bytes and files, shown below its bar."""
     parts = [view["state"] + (f" ({cell(view['why'])})" if view["why"] else "")]
     if view["streams"]:
         streams = f"{view['streams']} {'stream' if view['streams'] == 1 else 'streams'}"
@@ -106,7 +105,7 @@ def details(view: View) -> str:
 
 
 def _wire(view: View) -> str:
-    """``12 MiB on the wire (3.4:1)``, while it moves ``12 MiB on the wire at 4.0 MiB/s (3.4:1)``."""
+    """Format the bytes sent over the network: ``12 MiB on the wire at 4.0 MiB/s (3.4:1)``."""
     rate = f" at {size(view['wire_rate_bps'])}/s" if view["wire_rate_bps"] else ""
     found = view["coding"]["ratio"]
     shown = f" ({ratio(found)})" if found is not None and found >= MIN_RATIO else ""
@@ -114,17 +113,17 @@ def _wire(view: View) -> str:
 
 
 def ratio(value: float) -> str:
-    """Content for each byte on the wire: ``3.4:1``, ``118:1``."""
+    """Format a compression ratio: ``3.4:1``, ``118:1``."""
     return f"{value:.0f}:1" if value >= 100 else f"{value:.1f}:1"
 
 
 def line(view: View) -> str:
-    """Everything on one line, for what is not a terminal."""
+    """Format a transfer's progress on one line, for output that is not a terminal."""
     return f"{view['id'][:SHORT_ID]}  {figures(view)}  {details(view)}"
 
 
 def is_complete(view: View) -> bool:
-    """Whether everything that was asked for is there."""
+    """Return whether a transfer finished without skipping any file."""
     return view["state"] == "done" and not view["files_skipped"]
 
 
@@ -133,7 +132,7 @@ def verb(view: View) -> str:
 
 
 def summary(view: View) -> str:
-    """The line at the end of a transfer that was done."""
+    """Format the final line of a completed transfer."""
     files = f"{view['files_done']} {'file' if view['files_done'] == 1 else 'files'}"
     start = view["started_at"] or view["created_at"]
     took = max(0.0, (view["finished_at"] or start) - start)
@@ -141,22 +140,21 @@ def summary(view: View) -> str:
     kept = view["bytes_done"] - view["bytes_moved"] - view["bytes_zero"]
     notes = []
     if kept > 0:
-        notes += [f"{size(kept)} were there already", f"{size(view['bytes_moved'])} moved"]
+        notes += [f"{size(kept)} already present", f"{size(view['bytes_moved'])} moved"]
     notes.append(_wire(view))
     if view["bytes_zero"]:
         notes.append(f"{size(view['bytes_zero'])} of holes")
     if view["bytes_resent"]:
-        notes.append(f"{size(view['bytes_resent'])} sent twice")
+        notes.append(f"{size(view['bytes_resent'])} resent")
     if view["files_skipped"]:
         notes.append(f"{view['files_skipped']} skipped")
     return f"{verb(view)} {files}, {size(view['bytes_done'])} in {seconds(took)}{speed}; {', '.join(notes)}"
 
 
 class Bars:
-    """One bar and one line below it for each transfer, redrawn in place on a terminal.
+    """Transfer progress bars on a terminal, each with a line of details, redrawn in place.
 
-    Imports rich, which a command that only prints does not pay for. Close it with :meth:`close`:
-    until then the cursor is hidden.
+    Imports rich lazily. The cursor stays hidden until :meth:`close`.
     """
 
     def __init__(self, stream: TextIO) -> None:
@@ -187,7 +185,7 @@ class Bars:
         self._console.print(cell(text), markup=False, highlight=False)
 
     def close(self) -> None:
-        """Take the bars away and give the cursor back. Harmless when repeated."""
+        """Remove the bars and restore the cursor. Idempotent."""
         self._live.stop()
 
     def _rows(self, view: View) -> list[RenderableType]:
@@ -208,10 +206,10 @@ class Bars:
 
 
 class Lines:
-    """One plain line now and then, where nothing can be redrawn."""
+    """Transfer progress as periodic plain lines, for output that is not a terminal."""
 
     def __init__(self, stream: TextIO, interval: float) -> None:
-        """*interval*: seconds between two lines about a transfer whose state stays the same."""
+        """*interval_seconds* separates the lines about a transfer whose state is unchanged."""
         self._stream = stream
         self._interval = interval
         self._last: dict[str, tuple[float, str]] = {}
@@ -232,7 +230,7 @@ class Lines:
 
 
 class Silence:
-    """Nothing is shown."""
+    """A progress display that shows nothing."""
 
     def show(self, views: Sequence[View]) -> None:
         return
@@ -250,7 +248,7 @@ LINE_INTERVAL = 5.0
 
 
 def open_screen(stream: TextIO, *, silent: bool = False) -> Screen:
-    """Bars on a terminal, otherwise plain lines."""
+    """Return a progress display: bars on a terminal, plain lines otherwise."""
     if silent:
         return Silence()
     if stream.isatty() and os.environ.get("TERM", "") not in ("", "dumb"):

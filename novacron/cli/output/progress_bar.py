@@ -1,4 +1,4 @@
-"""The progress of one piece of work: a bar on a terminal, else a line now and then, or nothing."""
+"""The progress of one operation: a bar on a terminal, otherwise periodic lines."""
 
 from __future__ import annotations
 
@@ -14,15 +14,15 @@ if TYPE_CHECKING:
     from rich.progress import Progress, TaskID
 
 REDRAW = 0.1
-"""Seconds between two changes of the bar; some report every few hundred rows."""
+"""Limits redrawing, since some callers report every few hundred rows."""
 
 
 class Advance:
-    """On standard error; use it in ``with``.
+    """A context manager that shows one operation's progress on standard error.
 
     Args:
       silent: Show nothing.
-      lines: Print a line now and then where nothing can be redrawn.
+      lines: Print periodic lines if standard error is not a terminal.
     """
 
     def __init__(self, *, silent: bool = False, lines: bool = True) -> None:
@@ -34,7 +34,7 @@ class Advance:
         self._lines = lines and not silent and not terminal
 
     def show(self, text: str, done: int = 0, total: int = 0) -> None:
-        """*text*, and a bar that is full at *total*; one that only moves without."""
+        """Show *text* and a bar at *done* of *total*; without a total the bar is indeterminate."""
         now = time.monotonic()
         if self._draws:
             if self._bar is None:
@@ -52,14 +52,14 @@ class Advance:
             print(cell(text), file=sys.stderr, flush=True)
 
     def say(self, text: str) -> None:
-        """A sentence that stays."""
+        """Print a permanent message above the progress bar."""
         if self._bar is not None:
             self._bar.console.print(cell(text), markup=False, highlight=False)
         elif self._draws or self._lines:
             print(cell(text), file=sys.stderr, flush=True)
 
     def close(self) -> None:
-        """Take the bar away; the next :meth:`show` begins another. Harmless when repeated."""
+        """Remove the bar; the next :meth:`show` starts a new one. Idempotent."""
         if self._bar is not None:
             self._bar.stop()
         self._bar = self._task = None

@@ -1,4 +1,4 @@
-"""Standard output where it carries a guest's data, none of which may get lost."""
+"""Writes guest data to standard output without losing any."""
 
 from __future__ import annotations
 
@@ -10,18 +10,18 @@ from novacron.cli.stored import ArgumentError
 
 
 def check_output_is_open() -> None:
-    """Raises ArgumentError: the command was started with standard output closed."""
-    # The name is that of the substitute; a redirection to /dev/null leaves it "<stdout>".
+    """Raise ArgumentError if the command was started with standard output closed."""
+    # open_missing() substitutes os.devnull; a redirection to /dev/null keeps the name "<stdout>".
     if getattr(sys.stdout, "name", "") == os.devnull:
         raise ArgumentError(
             "cannot write to standard output",
-            why="it is closed",
-            remedy="redirect it to a file or a pipe",
+            why="the stream is closed",
+            remedy="redirect standard output to a file or a pipe",
         )
 
 
 def write_fully(file: BinaryIO, data: bytes) -> None:
-    """With PYTHONUNBUFFERED, one write to a disk that fills up takes a part and raises nothing."""
+    """Write all of *data*: with PYTHONUNBUFFERED, a write to a full disk can be partial."""
     left = memoryview(data)
     while left:
         left = left[file.write(left) :]

@@ -1,4 +1,4 @@
-"""Plain tables for people: no colours, and whole in a pipe. On a terminal they are as wide as it is."""
+"""Plain-text tables, fitted to the terminal's width but never truncated in a pipe."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from novacron.locales import is_printable
 
 
 def cell(value: Any) -> str:
-    """*value* in one short line."""
+    """Format *value* as one line of text that is safe to print on a terminal."""
     if value is None:
         return "-"
     if isinstance(value, bool):
@@ -26,7 +26,7 @@ def cell(value: Any) -> str:
         return ", ".join(cell(item) for item in value) or "-"
     if isinstance(value, Mapping):
         return ", ".join(f"{name}={cell(item)}" for name, item in value.items()) or "-"
-    # What a node answers reaches a terminal: no control characters.
+    # Data from a node reaches the terminal, so replace control characters.
     text = str(value)
     return "".join(c if is_printable(c) else "\ufffd" for c in text) or "-"
 
@@ -38,10 +38,10 @@ def table(
     least: Sequence[str] = (),
     prose: bool = False,
 ) -> str:
-    """*rows* under *columns*, each column as wide as it must be.
+    """Format *rows* as a table with the headings *columns*.
 
-    On a terminal that is too narrow the columns *least* are left out, the first named first, and long
-    cells are shortened; with *prose* the last column is continued below instead.
+    On a narrow terminal the *optional* columns are dropped, in that order, and long cells are
+    truncated; with *wrap_last* the last column wraps instead.
     """
     shown = [[column.upper().replace("_", " ") for column in columns]]
     shown += [
@@ -67,12 +67,12 @@ def table(
 
 
 def terminal_width() -> int | None:
-    """Columns of the terminal that is written to; None where it is none, and nothing is to be cut."""
+    """Return the terminal's width in columns, or None if standard output is not a terminal."""
     return shutil.get_terminal_size().columns if sys.stdout.isatty() else None
 
 
 _ENOUGH = 20
-"""Characters of a cell that still say something; more columns go before cells get shorter."""
+"""Optional columns are dropped before cells get narrower than this."""
 
 _LEAST = 8
 
@@ -80,7 +80,7 @@ _LEAST = 8
 def _fitted(
     columns: Sequence[str], widths: Sequence[int], room: int, least: Sequence[str]
 ) -> list[int]:
-    """*widths* that fit into *room*, 0 for a column that is left out."""
+    """Shrink the column *widths* to fit *room*; a dropped column gets 0."""
     found = list(widths)
     going = [columns.index(name) for name in least]
     going += [index for index in range(len(columns) - 1, 0, -1) if index not in going]
@@ -89,7 +89,7 @@ def _fitted(
         kept = [width for width in found if width]
         return sum(kept) + 2 * (len(kept) - 1) - room
 
-    # The first column names the row: it stays whole as long as it can.
+    # The first column identifies the row, so it is truncated last.
     for enough, leaving in ((_ENOUGH, going[: len(least)]), (_LEAST, going[len(least) :])):
         for index in (None, *leaving):
             if index is not None:
@@ -106,7 +106,7 @@ def _fitted(
 def _shortened(text: str, width: int) -> str:
     if len(text) <= width:
         return text
-    # The end of a path says more than its beginning.
+    # The end of a path is more informative than its start.
     return f"…{text[1 - width :]}" if text[0] == "/" and width > 1 else f"{text[: width - 1]}…"
 
 
@@ -127,7 +127,7 @@ _TIMES = frozenset(
 
 
 def _readable(name: str, value: Any) -> Any:
-    """A time under *name* as this machine's clock shows it; all else as it is."""
+    """Format *value* in local time if *name* is a time field; otherwise return it unchanged."""
     if name not in _TIMES and not name.endswith("_at"):
         return value
     at = value if isinstance(value, float) else instant(value)
@@ -135,8 +135,10 @@ def _readable(name: str, value: Any) -> Any:
 
 
 def pairs(values: Mapping[str, Any], indent: int = 0) -> str:
-    """*values* one a line, mappings and lists of mappings indented below their name. On a terminal what is
-    longer than a line is continued below its beginning."""
+    """Format *values* as ``name: value`` lines, indenting nested mappings and lists.
+
+    Long values wrap on a terminal.
+    """
     width = max((len(name) for name in values), default=0)
     room = terminal_width()
     lines = []
@@ -164,12 +166,12 @@ def pairs(values: Mapping[str, Any], indent: int = 0) -> str:
 
 def as_json(value: Any) -> str:
     text = json.dumps(value, indent=2, ensure_ascii=False, default=str)
-    # JSON is UTF-8: any other byte of a file name is written as the surrogate that stands for it.
+    # JSON is UTF-8, so undecodable bytes of a file name are written as escaped surrogates.
     return text.encode(errors="backslashreplace").decode()
 
 
 def print_answer(args: argparse.Namespace, answer: Any, text: str) -> int:
-    """Print *answer* with ``--json``, nothing with ``--quiet``, else *text*. Returns the exit status."""
+    """Print *answer* with ``--json``, nothing with ``--quiet``, else *text*; return 0."""
     if args.json:
         print(as_json(answer))
     elif not getattr(args, "quiet", False):

@@ -1,4 +1,4 @@
-"""``novacron access``: who may do what, and which rule decides."""
+"""``novacron access``: list and test the access control rules."""
 
 from __future__ import annotations
 
@@ -16,17 +16,15 @@ ROLES = tuple(role.value for role in Role)
 
 
 def register(subparsers: Subparsers) -> None:
-    """Add ``access`` and its actions."""
     parser = subparsers.add_parser(
         "access",
-        help="who may do what, and why",
-        description="Print the one table of who may do what, and ask it. Works without a node.\n"
-        "What is not in the table is denied, over REST and between nodes alike.",
+        help="List and test the access rules",
+        description="List and test the access rules. Works without a running node. Anything that the rules do not\nallow is denied, both over REST and between nodes.",
         formatter_class=Formatter,
         epilog=manual(
             examples=[
-                ("novacron access list", "every action, and the roles that may do it"),
-                ("novacron access check token.create --role operator", "may it, and which rule?"),
+                ("novacron access list", "list each action and the roles allowed"),
+                ("novacron access check token.create --role operator", "test one action"),
             ],
             files={"DATA_DIR/secrets/tokens.json": "roles and resources of tokens, for --token"},
         ),
@@ -36,10 +34,8 @@ def register(subparsers: Subparsers) -> None:
     listing = add_action(
         actions,
         "list",
-        "print the table",
-        "Print every action: the least role that may do it, whether a node's certificate may,\n"
-        "whether it changes something (and so is in the audit log before it is done), and the\n"
-        "kinds of resource it is decided by. What begins with amst or trust is asked by peers.",
+        "List the access rules",
+        "List every action with its minimum role, whether a node certificate may perform it, whether it\nis a change (and so is audited beforehand), and the resource kinds that it is checked against.\nActions that start with amst or trust are requested by peers.",
         [("novacron access list --json", "for scripts")],
     )
     listing.set_defaults(run=list_actions)
@@ -47,28 +43,27 @@ def register(subparsers: Subparsers) -> None:
     check = add_action(
         actions,
         "check",
-        "ask the table",
-        "Say whether a role or a token may do an action, and which rule decides. The node's\n"
-        "own limits, like dwcp.amst.directories, come on top.",
+        "Check whether an action is allowed",
+        "Check whether a role or token may perform an action, and show the deciding rule. The node's\nown limits, such as dwcp.amst.directories, apply in addition.",
         [
-            ("novacron access check transfer.start --role operator", "may operators?"),
+            ("novacron access check transfer.start --role operator", "check a role"),
             (
                 "novacron access check transfer.start --token 5f0c2b9d41e7a836 "
                 "--resource tenant:acme --resource directory:/srv/acme/a.img",
-                "may this token, for this tenant and file?",
+                "check a token for a tenant and a file",
             ),
         ],
-        {"0": "it is allowed", "1": "it is denied"},
+        {"0": "allowed", "1": "denied"},
     )
     check.add_argument("name", metavar="NAME", help="the action, as `list` shows it")
     who = check.add_mutually_exclusive_group(required=True)
-    who.add_argument("--role", choices=ROLES, help="a caller with this role, not narrowed")
-    who.add_argument("--token", metavar="ID", help="a token of this node, by its id")
+    who.add_argument("--role", choices=ROLES, help="check this role, without resource restrictions")
+    who.add_argument("--token", metavar="ID", help="check the node token with this id")
     check.add_argument(
         "--resource",
         action="append",
         metavar="KIND:NAME",
-        help="what it is done to, tenant:NAME or directory:/PATH; may be given several times",
+        help="target resource, tenant:NAME or directory:/PATH (repeatable)",
     )
     check.set_defaults(run=check_action)
 
@@ -85,9 +80,9 @@ def list_actions(args: argparse.Namespace) -> int:
 def check_action(args: argparse.Namespace) -> int:
     if args.name not in RULES:
         raise ArgumentError(
-            f"there is no action {args.name[:64]!r}",
-            why="no rule speaks of it, so it is denied to everybody",
-            remedy="`novacron access list` prints what there is",
+            f"unknown action {args.name[:64]!r}",
+            why="no rule covers the action, so it is always denied",
+            remedy="list the actions with `novacron access list`",
         )
     principal = Principal("role", args.role, Role(args.role)) if args.role else _of_token(args)
     concerned = None if args.resource is None else [_resource(text) for text in args.resource]
@@ -105,15 +100,15 @@ def _of_token(args: argparse.Namespace) -> Principal:
     found = StoredNode(args, change=False).tokens().find(args.token)
     if found is None:
         raise ArgumentError(
-            f"there is no token {args.token[:32]!r}",
-            why="none of this node's has this id",
-            remedy="list them with `novacron token list`; name a role for one of the cluster's",
+            f"token {args.token[:32]!r} not found",
+            why="this node has no token with that id",
+            remedy="list tokens with `novacron token list`; for a cluster token, use --role",
         )
     if (state := found.state(time.time())) != "active":
         raise ArgumentError(
-            f"the token {args.token} may do nothing",
-            why=f"it is {state}",
-            remedy="make another with `novacron token create`",
+            f"token {args.token} has no permissions",
+            why=f"the token is {state}",
+            remedy="create a new token with `novacron token create`",
         )
     return Principal("token", args.token, found.role, found.resources)
 
@@ -122,8 +117,8 @@ def _resource(text: str) -> str:
     kind, colon, name = text.partition(":")
     if not colon or kind not in resources.KINDS or not name:
         raise ArgumentError(
-            f"{text[:80]!r} is no resource",
-            why=f"it does not begin with one of the kinds {', '.join(resources.KINDS)}",
-            remedy="write tenant:NAME or directory:/PATH",
+            f"invalid resource {text[:80]!r}",
+            why=f"expected KIND:NAME, where KIND is one of {', '.join(resources.KINDS)}",
+            remedy="use tenant:NAME or directory:/PATH",
         )
     return resources.directory(name) if kind == "directory" else text

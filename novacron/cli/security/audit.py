@@ -36,27 +36,24 @@ from novacron.security.audit.record import COLUMNS
 from novacron.security.storage import disk_errors
 
 PAGE_RECORDS = 500
-"""The most that a node puts on one page."""
 
 
 def register(subparsers: Subparsers) -> None:
-    """Add ``audit`` and its actions."""
     parser = subparsers.add_parser(
         "audit",
-        help="verify, read and export the audit log",
-        description="Verify, read and export the log of who did what on this node.\n"
-        "Each record holds the hash of the one before: a change, a gap or a missing end shows.",
+        help="Verify, read and export the audit log",
+        description="Verify, read and export this node's audit log. Each record contains the hash of the previous\none, so modified, removed or truncated records are detected.",
         formatter_class=Formatter,
         epilog=manual(
             examples=[
-                ("novacron audit verify", "was anything changed since it was written?"),
-                ("novacron audit verify --anchors", "... not even by root of this machine?"),
-                ("novacron audit show --last 50 --action token", "what was done with tokens"),
-                ("novacron audit export --output audit.jsonl", "everything, for another system"),
+                ("novacron audit verify", "check for tampering"),
+                ("novacron audit verify --anchors", "also detect tampering by root on this host"),
+                ("novacron audit show --last 50 --action token", "show recent token operations"),
+                ("novacron audit export --output audit.jsonl", "export all records"),
             ],
             files={
-                "DATA_DIR/audit/audit-*.jsonl": "the records, one JSON object a line",
-                "DATA_DIR/secrets/audit.head": "number and hash of the last one",
+                "DATA_DIR/audit/audit-*.jsonl": "the records, one JSON object per line",
+                "DATA_DIR/secrets/audit.head": "number and hash of the last record",
             },
         ),
     )
@@ -65,22 +62,19 @@ def register(subparsers: Subparsers) -> None:
     verify = add_action(
         actions,
         "verify",
-        "look for changed, removed and reordered records",
-        "Check every record against the one before it, and the last against the head. Can run\n"
-        "beside the node. Prints the hash of the last record: keep it elsewhere, and compare. Or have\n"
-        "that done where nodes share a PostgreSQL: --anchors finds a chain that was made anew as a\n"
-        "whole, and an end that was cut off together with the head.",
+        "Check the audit log for tampering",
+        "Check each record against the previous one, and the last against the head file. Safe while the\nnode is running. Prints the hash of the last record, to store elsewhere and compare later. If\nnodes share a PostgreSQL database, --anchors does that comparison, and detects a completely\nrewritten chain or a log truncated together with its head.",
         [
             ("novacron audit verify", "this node's log"),
-            ("novacron audit verify --anchors", "against what the shared database has of it"),
+            ("novacron audit verify --anchors", "compare with the anchors in the shared database"),
             (
                 "novacron audit verify --path /evidence/audit --anchors anchors.json",
-                "a copy, on a machine that is not the suspect",
+                "verify a copy on a trusted host",
             ),
-            ("novacron audit verify --after 5120", "past damage that was looked into"),
+            ("novacron audit verify --after 5120", "skip known corruption"),
             ("novacron audit verify --path audit.jsonl", "an exported file, which has no head"),
         ],
-        {"0": "every record is as it was written", "1": "it is not; what is wrong is listed"},
+        {"0": "all records are intact", "1": "problems were found and listed"},
     )
     _add_after(verify)
     verify.add_argument(
@@ -92,7 +86,7 @@ def register(subparsers: Subparsers) -> None:
     verify.add_argument(
         "--filtered",
         action="store_true",
-        help="with --path: records were left out of the export, which is no damage",
+        help="with --path: allow gaps, because the export was filtered",
     )
     audit_anchors.add_verify_options(verify)
     verify.set_defaults(run=verify_log)
@@ -101,29 +95,29 @@ def register(subparsers: Subparsers) -> None:
     show = add_action(
         actions,
         "show",
-        "print records",
+        "Show audit records",
         "Print the newest records, oldest first. Does not verify them.",
         [
             ("novacron audit show", "the last 20"),
-            ("novacron audit show --cluster --search web", "of all nodes, about web"),
+            ("novacron audit show --cluster --search web", "records about web on all nodes"),
             ("novacron audit show --actor token:5f0c2b9d41e7a836", "what one token did"),
-            ("novacron audit show --outcome denied --since 24h", "who was denied what today"),
+            ("novacron audit show --outcome denied --since 24h", "denied requests in the last day"),
         ],
     )
     show.add_argument(
-        "--last", type=int, default=20, metavar="N", help="how many (default: %(default)s)"
+        "--last", type=int, default=20, metavar="N", help="number of records (default: %(default)s)"
     )
     _add_selection(show)
     show.add_argument(
-        "--search", default="", metavar="WORDS", help="only records that hold all these words"
+        "--search", default="", metavar="WORDS", help="only records that contain all these words"
     )
     show.add_argument(
         "--cluster",
         action="store_true",
-        help="the records of all nodes, through a running one; those that cannot be asked are named",
+        help="show the records of all nodes through a running node, and report unreachable nodes",
     )
     show.add_argument(
-        "--node", dest="at_node", metavar="NODE", help="with --cluster: only of this node"
+        "--node", dest="at_node", metavar="NODE", help="with --cluster: only this node"
     )
     add_address_options(show)
     show.set_defaults(run=show_log)
@@ -131,12 +125,10 @@ def register(subparsers: Subparsers) -> None:
     export = add_action(
         actions,
         "export",
-        "copy records to one file",
-        "Write records to standard output or a new file with mode 0600. JSON lines are the log's\n"
-        "own lines; CSV holds the same; CEF is for collectors that want it. `verify --path` checks\n"
-        "the first two.",
+        "Export audit records",
+        "Write records to standard output or to a new file with mode 0600, as JSON lines (the log's own\nformat), CSV, or CEF for log collectors. `verify --path` can check JSON lines and CSV.",
         [
-            ("novacron audit export --after 5120 | gzip > audit.jsonl.gz", "the records since"),
+            ("novacron audit export --after 5120 | gzip > audit.jsonl.gz", "new records only"),
             (
                 "novacron audit export --format csv --since 2026-01-01 --until 2026-02-01 "
                 "--output january.csv",
@@ -144,30 +136,30 @@ def register(subparsers: Subparsers) -> None:
             ),
             ("novacron audit export --format cef --since 1h | logger -t novacron", "into syslog"),
         ],
-        {"0": "all of it is exported", "1": "damaged lines were left out; how many is said"},
+        {"0": "all records were exported", "1": "corrupt lines were skipped and counted"},
     )
     _add_after(export)
     _add_selection(export)
-    export.add_argument("--format", choices=FORMATS, default="jsonl", help="(default: %(default)s)")
-    export.add_argument("--output", metavar="FILE", help="a file that does not exist")
+    export.add_argument(
+        "--format", choices=FORMATS, default="jsonl", help="output format (default: %(default)s)"
+    )
+    export.add_argument("--output", metavar="FILE", help="new file to write")
     export.set_defaults(run=export_log)
 
 
 def _add_selection(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("--action", dest="only", metavar="PREFIX", help="filter by action prefix")
+    parser.add_argument("--actor", metavar="PREFIX", help="filter by actor prefix")
     parser.add_argument(
-        "--action", dest="only", metavar="PREFIX", help="only actions that begin so"
-    )
-    parser.add_argument("--actor", metavar="PREFIX", help="only actors that begin so")
-    parser.add_argument(
-        "--outcome", choices=("started", "success", "denied", "failure"), help="only those"
+        "--outcome", choices=("started", "success", "denied", "failure"), help="filter by outcome"
     )
     parser.add_argument(
         "--since",
         type=moment,
         metavar="TIME",
-        help="from then on: 2026-01-31, 2026-01-31T12:00:00Z, or 24h for the last day",
+        help="start time: 2026-01-31, 2026-01-31T12:00:00Z, or 24h for the last day",
     )
-    parser.add_argument("--until", type=moment, metavar="TIME", help="before then")
+    parser.add_argument("--until", type=moment, metavar="TIME", help="end time (exclusive)")
 
 
 def _add_after(parser: argparse.ArgumentParser) -> None:
@@ -176,7 +168,7 @@ def _add_after(parser: argparse.ArgumentParser) -> None:
         type=int,
         default=0,
         metavar="SEQ",
-        help="only records after the one with this number",
+        help="only records after this sequence number",
     )
 
 
@@ -192,14 +184,14 @@ def verify_log(args: argparse.Namespace) -> int:
         if not is_log:
             raise ArgumentError(
                 f"cannot verify {directory}",
-                why="it is no file, and holds no audit-*.jsonl",
-                remedy="name an exported file, or the directory that holds the log's files",
+                why="the path is neither a file nor a directory with audit-*.jsonl files",
+                remedy="give an exported file, or the directory that contains the log files",
             )
     else:
         node = StoredNode(args, change=False)
         directory = node.directory.audit
         head = AuditHead(node.directory.secrets / "audit.head")
-    # Before the log is read: then each is of a record that must be there.
+    # Read the anchors first, so that every anchored record is already in the log.
     anchors = audit_anchors.chosen_anchors(args, node)
     with rights.reading(directory):
         found = verify(directory, head, after=args.after, filtered=args.filtered, anchors=anchors)
@@ -208,13 +200,12 @@ def verify_log(args: argparse.Namespace) -> int:
     else:
         for problem in found.problems:
             print(problem)
-        verdict = "Nothing was changed." if found.ok else audit_anchors.complaint(found)
+        verdict = "No tampering found." if found.ok else audit_anchors.complaint(found)
         span = f" {found.first_seq} to {found.last_seq}" if found.records else ""
         print(f"{found.records} records{span} in {found.files} files. {verdict}")
         if found.pruned_through:
             print(
-                f"Records 1 to {found.pruned_through} were removed because they were old, as the "
-                f"log notes; verified from {found.first_seq} on."
+                f"Records 1 to {found.pruned_through} were pruned by age, as recorded in the log; verified from record {found.first_seq}."
             )
         if anchored := audit_anchors.verdict(found):
             print(anchored)
@@ -275,12 +266,12 @@ def _newest_of_cluster(args: argparse.Namespace) -> dict[str, Any]:
     answer = {"records": records[::-1], "missing_nodes": list(missing.values())}
     warn_of_missing(answer, "audit records")
     for name in sorted(damaged):
-        warn(f"damaged records of {name} are left out; run `novacron audit verify` there")
+        warn(f"skipped corrupt records of {name}; run `novacron audit verify` on that node")
     return answer
 
 
 def _actor_and_user(record: dict[str, Any]) -> str:
-    """Everybody on a host calls with the same token, so the token alone names nobody."""
+    """Format a record's actor with the user's name, since a host's users share one token."""
     details = record.get("details")
     user = details.get("user") if isinstance(details, dict) else None
     return f"{record['actor']} for {user}" if user else str(record["actor"])
@@ -292,23 +283,21 @@ def export_log(args: argparse.Namespace) -> int:
         with new_file(args.output) as file:
             count, damaged = _copy(node.directory.audit, args, file.write)
         document = {"records": count, "damaged": damaged, "file": args.output}
-        report(args, document, f"{count} records are in {args.output}.")
+        report(args, document, f"Exported {count} records to {args.output}.")
     else:
         count, damaged = _copy(node.directory.audit, args, sys.stdout.buffer.write)
         sys.stdout.buffer.flush()
     if damaged:
-        print(
-            f"{damaged} damaged lines were left out; see `novacron audit verify`.", file=sys.stderr
-        )
+        print(f"Skipped {damaged} corrupt lines; see `novacron audit verify`.", file=sys.stderr)
     return 1 if damaged else 0
 
 
 def _copy(
     directory: Path, args: argparse.Namespace, write: Callable[[bytes], object]
 ) -> tuple[int, int]:
-    """The records that were written, and the lines that could not be."""
+    """Write the selected records; return the counts of written and skipped corrupt lines."""
     selection, version = _selection(args), release()
-    # A copy of everything has the damaged lines too: a verification must find them.
+    # A full export keeps corrupt lines, so that verifying it finds them.
     faithful = args.format == "jsonl" and selection.is_everything
     count = damaged = 0
     write(header(args.format).encode())
@@ -327,7 +316,7 @@ def _copy(
 
 
 def _record(line: bytes) -> dict[str, Any] | None:
-    """The record in *line*, which is not verified; None where it is not one."""
+    """Parse an audit record without verifying it; return None if *line* is malformed."""
     try:
         record = json.loads(line)
     except (ValueError, RecursionError):
@@ -349,14 +338,14 @@ def _selection(args: argparse.Namespace) -> Selection:
 
 
 def moment(text: str) -> float:
-    """Seconds since the epoch of a date, a time, or a duration before now; for argparse."""
+    """Parse a date, a time or a duration before now into seconds since the epoch."""
     if text[-1:] in "smhd" and text[:-1].replace(".", "", 1).isdecimal():
         return time.time() - duration(text)
     try:
         found = datetime.fromisoformat(text)
     except ValueError:
         raise argparse.ArgumentTypeError(
-            "write 2026-01-31, 2026-01-31T12:00:00Z or 24h; without a zone it is UTC"
+            "expected 2026-01-31, 2026-01-31T12:00:00Z or 24h; the default time zone is UTC"
         ) from None
     return (found if found.tzinfo else found.replace(tzinfo=UTC)).timestamp()
 
