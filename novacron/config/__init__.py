@@ -1,7 +1,9 @@
-"""Configuration: its schema, where values come from, and what is wrong with them.
+"""Configuration: schema, sources and validation.
 
-A key is declared once, in ``schema`` or one of its sections. ``loading`` reads ``files``, variables and
-``options`` into ``layers``, and checks them (``validation``, ``rules``). A component gets a section by
+A key is declared once, in ``schema`` or one of its sections. ``loading`` reads ``files``, variables
+and
+``options`` into ``layers``, and checks them (``validation``, ``rules``). A component gets a section
+by
 naming its class in the constructor.
 """
 

@@ -1,5 +1,5 @@
-"""The settings that ``novacron cluster init`` and ``cluster join`` make: a file in the data directory,
-below the operator's configuration in precedence."""
+"""The settings file that ``novacron cluster init`` and ``cluster join`` write. It is in the data
+directory and has lower precedence than the operator's configuration."""
 
 from __future__ import annotations
 
@@ -24,11 +24,12 @@ KEYS: Final = frozenset(
         "network.seeds",
     }
 )
-"""No others: the node's user can write the file, and root's commands must not take paths from it."""
+"""Only these: the node's user can write the file, so root's commands must not take paths from it.
+"""
 
 
 def exists(path: Path) -> bool:
-    """False also for a user who may not look into the data directory."""
+    """Return whether the settings file exists and is visible to the current user."""
     with rights.reading(path):
         return os.path.exists(path)
 
@@ -48,7 +49,7 @@ def add_below(layers: Layers, path: Path) -> None:
 
 
 def encode(values: Mapping[str, Any]) -> bytes:
-    """The file for *values*, which are by dotted key."""
+    """Encode *values*, keyed by dotted name, as the content of the settings file."""
     sections: dict[str, dict[str, Any]] = {}
     for key, value in values.items():
         section, _, name = key.partition(".")

@@ -1,4 +1,4 @@
-"""The component that stands for the configuration: directories, files that changed, reloading."""
+"""The configuration component: creates the data directory, detects changed files and reloads."""
 
 from __future__ import annotations
 
@@ -39,47 +39,47 @@ _Model = TypeVar("_Model", bound=BaseModel)
 
 
 class Change(Record):
-    """One key whose value differs between two configurations; values safe to show."""
+    """A key whose value differs between two configurations. The values are redacted."""
 
     key: str
     old: Any
     new: Any
     reloadable: bool
-    """False: it takes a restart, and a reload refuses it."""
+    """False if the change requires a restart; a reload rejects it."""
 
 
 class DataDirectoryDeniedError(ConfigError, DeniedError):
-    """The data directory may not be made or used."""
+    """Permission to create or use the data directory is denied."""
 
     code = "config.data_directory_denied"
 
 
 class DataDirectoryInvalidError(ConfigError, InvalidError):
-    """The data directory cannot be one."""
+    """The data directory's path cannot be a directory."""
 
     code = "config.data_directory_invalid"
 
 
 class DataDirectoryFullError(ConfigError, TransientError):
-    """There is no room to make the data directory."""
+    """There is no disk space to create the data directory."""
 
     code = "config.data_directory_full"
 
 
 class DataDirectoryUnavailableError(ConfigError, UnavailableError):
-    """The disk does not do what it should."""
+    """An I/O error prevents creating the data directory."""
 
     code = "config.data_directory_unavailable"
 
 
 class RestoredConfigurationError(ConfigError, ConflictError):
-    """The node runs on a stored copy, so there is nothing to read again."""
+    """The node runs on its last known good configuration, which cannot be reloaded."""
 
     code = "config.restored"
 
 
 def changes(old: LoadedConfiguration, new: LoadedConfiguration) -> list[Change]:
-    """Every key that differs, in the order of the schema."""
+    """Return the keys that differ between two configurations, in schema order."""
     if old.digest == new.digest:
         return []
     from novacron.config import keys
@@ -97,14 +97,14 @@ def changes(old: LoadedConfiguration, new: LoadedConfiguration) -> list[Change]:
 def merged(
     old: LoadedConfiguration, new: LoadedConfiguration, keys: Iterable[str]
 ) -> LoadedConfiguration:
-    """What runs after a reload from *old* to *new* that applied only *keys*: every other changed key
-    keeps its value and its source."""
+    """Return the configuration after a reload from *old* to *new* that applied only *keys*. Every
+    other changed key keeps its old value and source."""
     kept = {change.key for change in changes(old, new)}.difference(keys)
     if not kept:
         return new
 
     def is_kept(path: Sequence[str]) -> bool:
-        # The names in a map have an entry each.
+        # Each name in a map has its own entry.
         return ".".join(path) in kept or ".".join(path[:-1]) in kept
 
     settings = new.settings
@@ -122,7 +122,7 @@ def _with_value(model: _Model, path: Sequence[str], value: Any) -> _Model:
 
 
 class Configuration(Component):
-    """Makes the data directory's skeleton, and knows whether the files still say what runs."""
+    """Creates the data directory and detects configuration files that changed since loading."""
 
     name: ClassVar[str] = "configuration"
     phase: ClassVar[Phase] = Phase.PRE_INIT
@@ -132,21 +132,17 @@ class Configuration(Component):
         self.loaded = loaded
         self.data = data
         self.not_in_force: Sequence[str] = ()
-        """What the last reload found in the files and did not apply, a sentence each."""
+        """One message for each change that the last reload did not apply."""
 
     async def initialize(self, nursery: trio.Nursery) -> None:
-        """Make what is missing of the data directory, mode 0700.
-
-        Raises:
-          ConfigError: it cannot be made; the message says whose permission or which disk.
-        """
-        # Nine stat calls are microseconds; a thread is only worth its hop when something is to do.
+        """Create the missing parts of the data directory with mode 0700, or raise ConfigError."""
+        # Nine stat calls take microseconds; use a thread only if there is work to do.
         if not all(_is_private(path) for path in self._skeleton()[1:]):
             await trio.to_thread.run_sync(self._make_skeleton)
         self._warn()
         for path, reason in (await self._differing()).items():
             log.warning(
-                "a configuration file changed while the node was starting; what was read first runs",
+                "a configuration file changed during startup; using the version that was read first",
                 extra={"file": path, "reason": reason},
             )
 
@@ -154,7 +150,7 @@ class Configuration(Component):
         """Nothing is held."""
 
     async def health_check(self, depth: HealthDepth) -> Health:
-        """Deep: whether the files on disk still are what runs. A difference is no ill health."""
+        """Report healthy; a deep check also notes files that changed since they were loaded."""
         if depth is HealthDepth.SHALLOW or not self.loaded.files:
             return Health(HealthState.HEALTHY)
         differing = await self._differing()
@@ -163,14 +159,14 @@ class Configuration(Component):
             return Health(HealthState.HEALTHY, message, {"digest": self.loaded.digest})
         return Health(
             HealthState.HEALTHY,
-            "the configuration on disk differs from what runs: "
+            "the configuration on disk differs from the running configuration: "
             + ", ".join(f"{path} {reason}" for path, reason in differing.items())
-            + "; SIGHUP applies what can be applied without a restart",
+            + "; send SIGHUP to apply the changes that need no restart",
             {"digest": self.loaded.digest, "differing": dict(differing)},
         )
 
     async def reread(self) -> LoadedConfiguration:
-        """Load again from the same files, variables and flags; what runs is left alone.
+        """Load the same files, variables and flags again, without applying the result.
 
         Raises:
           ConfigInvalidError, ConfigUnreadableError: the new files cannot be used.
@@ -183,7 +179,7 @@ class Configuration(Component):
                 why="the node was started with --last-known-good and runs on a stored copy",
                 remedy="correct the configuration files and restart without --last-known-good",
             )
-        # A node that began without a file finds the first one that is written for it.
+        # A node that started without a file picks up one that was created since.
         files = self.loaded.files or usual_file(os.F_OK)
         with trio.move_on_after(READ_TIMEOUT_SECONDS):
             return await trio.to_thread.run_sync(
@@ -193,12 +189,12 @@ class Configuration(Component):
 
         raise ConfigUnreadableError(
             "cannot read the configuration files",
-            why=f"reading them takes longer than {READ_TIMEOUT_SECONDS:g} s",
-            remedy="check that they are regular files, on a file system that responds",
+            why=f"timed out after {READ_TIMEOUT_SECONDS:g} s",
+            remedy="check that they are regular files on a responsive file system",
         )
 
     def adopt(self, loaded: LoadedConfiguration) -> None:
-        """*loaded* runs from now on: health compares the files with it."""
+        """Make *loaded* the running configuration, which health checks compare the files with."""
         self.loaded = loaded
         self._warn()
 
@@ -224,21 +220,21 @@ class Configuration(Component):
         for number, path in enumerate(self._skeleton()):
             try:
                 if number == 0:
-                    # Directories above are shared with others; only the node's own are private.
+                    # Parent directories are shared; only the node's own are private.
                     make_directory(path.parent, 0o755)
                 path.mkdir(mode=0o700, exist_ok=True)
                 # Never the root: an existing one may be /tmp, given by mistake.
                 if number and stat.S_IMODE(path.stat().st_mode) & 0o077:
                     path.chmod(0o700)
                     log.warning(
-                        "a directory of the node was open to other users; closed it",
+                        "a node directory was accessible to other users; changed its mode to 0700",
                         extra={"directory": str(path)},
                     )
             except OSError as exc:
                 raise _directory_error(path, exc) from exc
 
     async def _differing(self) -> Mapping[str, str]:
-        """Files whose content is not what was loaded, and in what way."""
+        """Return the configuration files that changed since loading, each with a reason."""
         if not self.loaded.files:
             return {}
         return await trio.to_thread.run_sync(self._differing_now)
@@ -266,43 +262,43 @@ def _is_private(path: Path) -> bool:
 
 
 def _directory_error(path: Path, exc: OSError) -> ConfigError:
-    what = f"cannot make the directory {path}"
+    what = f"cannot create the directory {path}"
     key = "system.data_dir"
     if link := dangling_link(path):
         return DataDirectoryInvalidError(what, why=link, remedy=DANGLING_LINK_REMEDY, key=key)
     if exc.errno in (errno.EACCES, errno.EPERM):
         return DataDirectoryDeniedError(
             what,
-            why="permission is denied to the user this runs as",
-            remedy="make it for that user, as root (install -d -m 700 -o USER), or set another one",
+            why="permission denied",
+            remedy="create the directory for the node's user as root (install -d -m 700 -o USER), or choose another directory",
             key=key,
         )
     if exc.errno == errno.EROFS:
         return DataDirectoryDeniedError(
             what,
             why="the file system is read-only",
-            remedy="mount it writable, or set another directory",
+            remedy="remount the file system read-write, or choose another directory",
             key=key,
         )
     if exc.errno in (errno.ENOSPC, errno.EDQUOT):
         return DataDirectoryFullError(
             what,
-            why="the disk is full" if exc.errno == errno.ENOSPC else "the quota is used up",
-            remedy="free some space, or set another directory",
+            why="the disk is full" if exc.errno == errno.ENOSPC else "the disk quota is exceeded",
+            remedy="free some space, or choose another directory",
             key=key,
         )
     if exc.errno in (errno.EEXIST, errno.ENOTDIR, errno.ENAMETOOLONG, errno.ELOOP):
         return DataDirectoryInvalidError(
             what,
-            why="a part of the path is not a directory"
+            why="a path component is not a directory"
             if exc.errno in (errno.EEXIST, errno.ENOTDIR)
             else exc.strerror or "the path cannot be used",
-            remedy="move away what is in its place, or set a path that can be a directory",
+            remedy="move the conflicting file away, or choose another path",
             key=key,
         )
     return DataDirectoryUnavailableError(
         what,
         why=exc.strerror or str(exc),
-        remedy="check the disk, or set another directory",
+        remedy="check the disk, or choose another directory",
         key=key,
     )

@@ -1,10 +1,8 @@
-"""Configuration files as trees of values that know their line.
+"""Parses configuration files into trees of values with line numbers.
 
-Both readers build the same tree and hold the same limits: YAML (from libyaml's events, so that an
-alias is a reference we count and not a bomb that has gone off) and JSON.
-
-The scalars of YAML are those of its 1.2 core schema, not of 1.1: ``off`` is a word (``api.tls: off``
-means what it says), ``12:30`` and ``0123`` are not numbers in base 60 and 8, ``1e3`` is a number.
+The YAML and JSON readers build the same tree with the same limits. YAML is read from libyaml's
+events, so aliases are counted before they are expanded. Its scalars follow the 1.2 core schema, not
+1.1: ``off`` is a string, ``12:30`` and ``0123`` are not base 60 and 8, ``1e3`` is a number.
 """
 
 from __future__ import annotations
@@ -17,24 +15,24 @@ from typing import Any
 from novacron.record import Record
 
 MAX_FILE_BYTES = 1024 * 1024
-"""The default file is 20 KiB; a file fifty times that is not a configuration."""
+"""Fifty times the size of the default file."""
 MAX_DEPTH = 32
-"""The schema is four deep. Bounds the recursion over the tree."""
+"""Bounds recursion over the tree; the schema is four levels deep."""
 MAX_NODES = 50_000
-"""Counted with aliases followed: ten lines of nested aliases name 10^9 nodes."""
+"""Counted with aliases expanded: ten lines of nested aliases can produce 10^9 nodes."""
 
 
 class Node(Record):
-    """A value and where it begins."""
+    """A parsed value and its position in the file."""
 
     value: Any
-    """A dict of text to :class:`Node`, a list of :class:`Node`, or a scalar."""
+    """A dict of str to :class:`Node`, a list of :class:`Node`, or a scalar."""
     line: int
     column: int
 
 
 class DocumentError(Exception):
-    """A file that is not what it should be, at a place."""
+    """A syntax or limit error at a position in a configuration file."""
 
     def __init__(self, message: str, line: int = 0, column: int = 0) -> None:
         super().__init__(message)
@@ -44,7 +42,7 @@ class DocumentError(Exception):
 
 
 def excerpt(text: str, line: int, column: int) -> str:
-    """Line *line* of *text* and a caret below *column*, both from 1."""
+    """Return line *line* of *text* with a caret under *column*; both are 1-based."""
     lines = text.split("\n")
     if not 0 < line <= len(lines):
         return ""
@@ -56,7 +54,7 @@ def excerpt(text: str, line: int, column: int) -> str:
 
 
 def plain(node: Node) -> Any:
-    """The value of *node* without places."""
+    """Convert a parsed tree to plain values, dropping the positions."""
     if isinstance(node.value, dict):
         return {name: plain(child) for name, child in node.value.items()}
     if isinstance(node.value, list):
@@ -65,7 +63,6 @@ def plain(node: Node) -> Any:
 
 
 def height(node: Node) -> int:
-    """Levels below and including *node*."""
     if isinstance(node.value, dict):
         return 1 + max(map(height, node.value.values()), default=0)
     if isinstance(node.value, list):
@@ -74,7 +71,7 @@ def height(node: Node) -> int:
 
 
 class Builder:
-    """Puts a tree together and holds the limits, for either reader."""
+    """Builds a document tree and enforces the limits, for both the YAML and JSON readers."""
 
     def __init__(self) -> None:
         self.nodes = 0
@@ -93,32 +90,24 @@ class Builder:
 
     @staticmethod
     def text(value: str, line: int, column: int) -> str:
-        r"""*value* with surrogate pairs joined: JSON writes U+10000 as ``\ud800\udc00``.
-
-        Raises:
-          DocumentError: half a pair is no character; nothing could write it out again.
-        """
+        r"""Join the UTF-16 surrogate pairs in *value*; raise DocumentError for an unpaired one."""
         if value.isascii():
             return value
         try:
             return value.encode("utf-16", "surrogatepass").decode("utf-16")
         except UnicodeDecodeError:
-            raise DocumentError("half a surrogate pair is no character", line, column) from None
+            raise DocumentError("unpaired UTF-16 surrogate", line, column) from None
 
     @staticmethod
     def add(mapping: dict[str, Node], name: Any, key: Node, value: Node) -> None:
-        """Put *value* under *name*, at the place of its *key*.
-
-        Raises:
-          DocumentError: the name is there already, or is not text.
-        """
+        """Add *value* under *name* at *key*'s position; reject duplicate and non-string keys."""
         if not isinstance(name, str):
             raise DocumentError(
-                f"a key must be text, not {name!r}; put it in quotes", key.line, key.column
+                f"a key must be a string, not {name!r}; put it in quotes", key.line, key.column
             )
         if name in mapping:
             raise DocumentError(
-                f"{name!r} is there twice, first in line {mapping[name].line}",
+                f"duplicate key {name!r}, first defined in line {mapping[name].line}",
                 key.line,
                 key.column,
             )
@@ -126,21 +115,19 @@ class Builder:
 
 
 _JSON_FAULTS = {
-    "Expecting property name enclosed in double quotes": "a key in double quotes is expected here; "
-    "is there a comma too many before it?",
+    "Expecting property name enclosed in double quotes": "expected a key in double quotes; check for a trailing comma",
     "Expecting ':' delimiter": "a colon is expected after the key",
     "Expecting ',' delimiter": "a comma or a closing brace or bracket is expected here",
     "Expecting value": "a JSON value is expected here",
-    "Extra data": "there is more after the end of the JSON value",
+    "Extra data": "unexpected data after the JSON value",
 }
 
 
 def parse_json(text: str) -> Node:
-    """Read a JSON text. The standard library judges the syntax but keeps no places, so the tree is
-    built from the tokens of the text that it has accepted.
+    """Parse JSON into a tree with positions, or raise DocumentError.
 
-    Raises:
-      DocumentError: it is not JSON, names a key twice, or is beyond the limits.
+    The standard library checks the syntax but keeps no positions, so the tree is built from tokens.
+    Duplicate keys and documents beyond the limits are errors.
     """
     if not text.strip(" \t\r\n"):
         return Node(None, 1, 1)
@@ -149,9 +136,7 @@ def parse_json(text: str) -> Node:
     except json.JSONDecodeError as error:
         message = _JSON_FAULTS.get(error.msg) or error.msg.lower().removesuffix(" at")
         if text.startswith(("/", "#"), error.pos):
-            message = (
-                "JSON has no comments; a file whose name ends in .yaml may have them, after a #"
-            )
+            message = "JSON does not allow comments; use a .yaml file for # comments"
         elif not text[: error.pos].strip():
             message += "; YAML belongs in a file whose name ends in .yaml"
         raise DocumentError(message, error.lineno, error.colno) from None
@@ -171,7 +156,7 @@ def parse_json(text: str) -> Node:
         if word in ("NaN", "Infinity", "-Infinity"):
             raise DocumentError(_JSON_FAULTS["Expecting value"], *place)
         if len(word) > 40 and word.lstrip("-").isdigit():
-            raise DocumentError("a number of more than 40 digits", *place)
+            raise DocumentError("number longer than 40 digits", *place)
         members = takewhile(lambda member: member.value not in ("]", "}"), tokens)
         value: Any = {}
         if word == "{":

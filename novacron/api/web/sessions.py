@@ -1,8 +1,8 @@
-"""Logins of browsers: a cookie that stands for a token.
+"""Browser sessions: a cookie that stands in for an API token.
 
-Browsers send a cookie to every port of a host, also to one that a guest publishes. So the cookie is not the
-token but a random number, which is good from one address and for some hours. The gate judges the token behind
-it anew at each call.
+Browsers send cookies to every port of a host, including ports forwarded to guests. So the cookie is
+a random value, bound to one address and valid for some hours. The gate revalidates the underlying
+token on every call.
 """
 
 from __future__ import annotations
@@ -22,35 +22,34 @@ if TYPE_CHECKING:
     from novacron.security.audit.log import AuditLog
 
 LIFETIME = 12 * 3600
-"""Seconds from a login to the next."""
 PER_TOKEN = 32
-"""Sessions of one token; one more ends the oldest."""
+"""Beyond this, the token's oldest session ends."""
 MOST = 8192
 
 
 class _Login(Record):
     authorization: bytes
     origin: str
-    """Of the page that logged in, which had the token. No page of another origin can log in: browsers send
-    ``Authorization`` elsewhere only after a CORS preflight, and the node allows none."""
+    """Origin of the page that logged in. No other origin can log in: a cross-origin
+    ``Authorization`` header needs a CORS preflight, and the node allows none."""
 
 
 class Sessions:
-    """Kept in memory alone, since they hold tokens: a restart of the node ends them."""
+    """Browser sessions. They contain tokens, so they are only in memory and end on restart."""
 
     def __init__(self, node_id: str, audit: AuditLog) -> None:
-        # Nodes behind one host name, as through tunnels, must not replace each other's cookie.
+        # Nodes behind one host name, e.g. tunnels, must not overwrite each other's cookie.
         self._cookie = f"novacron-{node_id[:8]}"
         self._audit = audit
         self._open: TTLCache[tuple[str, str], _Login] = TTLCache(MOST, LIFETIME, trio.current_time)
 
     def authorization(self, scope: Scope) -> bytes | None:
-        """The header Authorization that the request's cookie stands for, if any."""
+        """Return the Authorization header that the request's session cookie stands for, if any."""
         login = self._open.get(self._key(scope))
         return login.authorization if login else None
 
     def origin(self, scope: Scope) -> str:
-        """The origin of the page that got the request's cookie; empty if a program did."""
+        """Return the origin of the page that opened the session; empty for a non-browser client."""
         login = self._open.get(self._key(scope))
         return login.origin if login else ""
 
@@ -58,20 +57,21 @@ class Sessions:
         self._open.pop(self._key(scope), None)
 
     async def tell(self, scope: Scope, send: Send) -> None:
-        """Say whether the browser is logged in. Finding out by a call would be a denial on record."""
+        """Respond with whether the browser is logged in, without auditing a denial if it is not."""
         await respond_json(send, 200, {"open": self.authorization(scope) is not None})
 
     async def answer(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Log a caller whom the gate has let through in (POST) or out (DELETE)."""
+        """Log an authorised caller in (POST) or out (DELETE)."""
         method = scope["method"]
         if method not in ("POST", "DELETE"):
             raise MethodError(
-                f"a session does not take {method[:16]}", allowed="DELETE, GET, HEAD, POST"
+                f"method {method[:16]} is not allowed for a session",
+                allowed="DELETE, GET, HEAD, POST",
             )
         token = find_header(scope["headers"], b"authorization") if method == "POST" else b""
         if token is None:
             raise UnauthenticatedError(
-                "a login needs a token", remedy="send Authorization: Bearer TOKEN"
+                "logging in requires a token", remedy="send Authorization: Bearer TOKEN"
             )
         self.end(scope)
         await self._audit.append(
@@ -94,7 +94,7 @@ class Sessions:
         await respond_json(send, 200, {"open": bool(token)}, [(b"set-cookie", cookie.encode())])
 
     def _begin(self, header: bytes, source: str, origin: str) -> str:
-        # In one spelling, or each would have an allowance of its own.
+        # Normalised, so that each spelling of a token does not get its own session limit.
         token = b"Bearer " + header.decode("latin-1").split()[-1].encode("latin-1")
         logins = ((key, self._open.get(key)) for key in list(self._open))
         same = [key for key, login in logins if login and login.authorization == token]
@@ -105,7 +105,7 @@ class Sessions:
         return value
 
     def _key(self, scope: Scope) -> tuple[str, str]:
-        # Not by http.cookies, which drops all of them if another program on this host has set an odd one.
+        # http.cookies drops all cookies if another program on this host set a malformed one.
         text = b";".join(value for name, value in scope["headers"] if name == b"cookie")
         pairs = (pair.strip().partition("=") for pair in text.decode("latin-1").split(";"))
         value = next((value for name, _, value in pairs if name == self._cookie), "")

@@ -1,1 +1,1 @@
-"""The streams of a node, over WebSocket."""
+"""The node's WebSocket streams."""

@@ -1,4 +1,4 @@
-"""Serial consoles that several clients see at once: QEMU takes one connection to each."""
+"""Shares a serial console among several clients, since QEMU accepts only one connection."""
 
 from __future__ import annotations
 
@@ -9,12 +9,11 @@ import trio
 
 READ = 65536
 HELD = 256 * 1024
-"""Bytes that are held for a client while others are quicker. Past it, it misses the oldest: neither the
-guest nor the others wait for it."""
+"""Per client. A slower client loses the oldest output rather than stall the guest or others."""
 
 
 class Consoles:
-    """The consoles that somebody looks at, by machine."""
+    """The serial consoles that have clients attached, by VM id."""
 
     def __init__(self) -> None:
         self._open: dict[str, _Line] = {}
@@ -23,8 +22,7 @@ class Consoles:
     async def join(
         self, machine: str, connect: Callable[[], Awaitable[trio.abc.Stream]]
     ) -> Console:
-        """One more view of the console of *machine*; *connect* opens it for the first. Raises what that
-        does."""
+        """Attach a client to the console of *vm*, calling *connect* if it is the first."""
         async with self._opening:
             line = self._open.get(machine)
             if line is None or line.ended:
@@ -37,8 +35,7 @@ class Consoles:
 
 
 class _Line:
-    """The connection to one console. The first client to have caught up reads for everybody, so that
-    it needs no task of its own."""
+    """The connection to one console. Clients take turns to read for all, so it needs no task."""
 
     def __init__(self, guest: trio.abc.Stream) -> None:
         self.guest = guest
@@ -49,7 +46,7 @@ class _Line:
         self._changed = trio.Event()
 
     async def turn(self) -> None:
-        """Read once, or wait until somebody has."""
+        """Read from the console once, or wait for the client that is already reading."""
         if self._reading:
             await self._changed.wait()
             return

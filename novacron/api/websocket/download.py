@@ -1,4 +1,4 @@
-"""A stream from the node as the body of a plain ``GET``, which a browser or curl writes straight to a file."""
+"""Sends a stream as the body of a plain ``GET``, which a browser or curl can save to a file."""
 
 from __future__ import annotations
 
@@ -17,10 +17,9 @@ _HEADERS = ((b"content-type", b"application/octet-stream"), (b"content-dispositi
 
 
 class Download:
-    """Has the interface of a WebSocket. A download that fails lacks the end of its body: clients report that.
+    """An HTTP download with the WebSocket interface. On failure the body is left unterminated.
 
-    Raises:
-      UpgradeRequiredError: the request is HTTP/1.0, where a body that was cut short looks complete.
+    Raises UpgradeRequiredError for HTTP/1.0, where a truncated body looks complete.
     """
 
     def __init__(self, scope: Scope, receive: Receive, send: Send) -> None:
@@ -39,15 +38,15 @@ class Download:
     async def run(
         self, work: Callable[[Download], Awaitable[None]], guard: Callable[[], Awaitable[None]]
     ) -> bool:
-        """Do *work*, unless *guard* raises first. False: the node stopped before all was sent.
+        """Run *work* unless *guard* raises first; return False if shutdown interrupted it.
 
-        Raises Disconnected: the client left.
+        Raises Disconnected if the client disconnects.
         """
         try:
             with self._stopping.interrupts() as stop:
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(guard)
-                    # The server discards what is sent to a client that has left.
+                    # The server silently discards data sent to a disconnected client.
                     nursery.start_soon(self._cancel_on_disconnect, nursery.cancel_scope)
                     await work(self)
                     nursery.cancel_scope.cancel()

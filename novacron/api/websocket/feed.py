@@ -1,6 +1,6 @@
-"""The feed of events, for many clients at once. A client has no queue: only its place in the feed.
+"""Broadcasts events to many clients. A client has no queue, only a position in the feed.
 
-Waking a task costs several times what a write does. So one task writes to all clients that are up to date,
+Waking a task costs several times as much as a write, so one task writes to all up-to-date clients,
 and a client's own task runs only while it is behind.
 """
 
@@ -25,12 +25,14 @@ if TYPE_CHECKING:
     from novacron.orchestration.requests import FollowEvents
 
 SHARE = 0.75
-"""The share of connections and open files that followers may take: calls and probes need the rest."""
+"""Of connections and open files; the rest is reserved for calls and probes."""
 BATCH = 64
-"""Events in one write; and clients that are written to before other tasks have their turn."""
+"""Events per write, and clients written to before yielding to other tasks."""
 TASK_WAIT_SECONDS = 20.0
 
-_followers = observe.Gauge("novacron_api_event_followers", "WebSockets that follow the events.")
+_followers = observe.Gauge(
+    "novacron_api_event_followers", "WebSocket clients subscribed to the event stream."
+)
 
 
 class _Client:
@@ -42,7 +44,7 @@ class _Client:
 
 
 class Feed:
-    """The clients that follow a node's events."""
+    """The subscribers to a node's event stream."""
 
     def __init__(self, max_connections: int) -> None:
         files, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
@@ -52,11 +54,8 @@ class Feed:
         self._turn = trio.Lock()
 
     async def serve(self, events: Events, request: FollowEvents, stream: WebSocket) -> None:
-        """Send what *request* asks for until the client closes.
-
-        Raises FeedFullError: too many follow already.
-        """
-        # Before it opens: the client must get all that happens once it has seen it open.
+        """Stream the requested events until the client closes; raise FeedFullError at the limit."""
+        # Before accepting: the client must get every event after it sees the stream open.
         position = events.number - 1 if request.after is None else request.after
         client = _Client(stream, request, position)
         await self._serve(
@@ -64,7 +63,7 @@ class Feed:
         )
 
     async def serve_task(self, task: TaskEvents, after: int | None, stream: WebSocket) -> None:
-        """As :meth:`serve`, for the events of one task, also while its node restarts."""
+        """Stream the events of one task, continuing across a restart of its node."""
 
         async def follow(position: int | None) -> None:
             while not task.ended:
@@ -78,8 +77,8 @@ class Feed:
     async def _serve(self, stream: WebSocket, *senders: Callable[[], Awaitable[None]]) -> None:
         if self._count >= self._most:
             raise FeedFullError(
-                "no more clients can follow the events",
-                why=f"{self._most} do, which is {SHARE:.0%} of the node's connections or open files",
+                "too many event stream clients",
+                why=f"the limit is {self._most}, {SHARE:.0%} of the node's connections or open files",
                 remedy="raise api.max_connections and the limit of open files (LimitNOFILE=)",
                 key="api.max_connections",
             )
@@ -113,7 +112,7 @@ class Feed:
                 self._up_to_date.discard(client)
 
     async def _broadcast(self, events: Events) -> None:
-        """Each client has this task. One runs, and the next takes over when that client leaves."""
+        """Send new events to all up-to-date clients. One client's task does this at a time."""
         async with self._turn:
             while True:
                 position, clients = events.number - 1, list(self._up_to_date)

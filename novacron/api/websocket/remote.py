@@ -1,4 +1,4 @@
-"""Streams of a machine on another node: the messages of a WebSocket, over a byte stream between nodes."""
+"""Relays WebSocket messages over a byte stream between nodes, for VMs on another node."""
 
 from __future__ import annotations
 
@@ -18,37 +18,36 @@ if TYPE_CHECKING:
     from novacron.http.websocket import WebSocket
 
 _HEAD: Final = struct.Struct(">BI")
-"""Kind and length of what follows."""
+"""The frame type and payload length."""
 ACCEPT: Final = 0
 BYTES: Final = 1
 TEXT: Final = 2
 PROBLEM: Final = 3
 END: Final = 4
-"""The client has closed; or, the other way, all is done."""
+"""The client has closed or, in the other direction, the stream has completed."""
 PARTING: Final = 5.0
-"""Seconds for the other node to take the last words."""
 
 
 class Frames:
-    """Messages on a byte stream."""
+    """Length-prefixed frames on a byte stream."""
 
     def __init__(self, stream: trio.abc.HalfCloseableStream) -> None:
         self.stream = stream
         self._held = bytearray()
 
     async def send(self, kind: int, content: bytes = b"") -> None:
-        """Raises StreamLostError."""
+        """Send one frame, or raise StreamLostError."""
         try:
             await self.stream.send_all(_HEAD.pack(kind, len(content)) + content)
         except (trio.BrokenResourceError, trio.ClosedResourceError) as exc:
             raise _lost(exc) from exc
 
     async def receive(self) -> tuple[int, bytes]:
-        """Raises StreamLostError: also where the other end has closed without a word."""
+        """Receive one frame, or raise StreamLostError, also on an unexpected EOF."""
         kind, length = _HEAD.unpack(await self._take(_HEAD.size))
         if length > MOST:
             raise StreamLostError(
-                "a stream between nodes broke", why=f"a message has {length} bytes"
+                "stream between nodes failed", why=f"message too large ({length} bytes)"
             )
         return kind, await self._take(length)
 
@@ -59,7 +58,7 @@ class Frames:
             except (trio.BrokenResourceError, trio.ClosedResourceError) as exc:
                 raise _lost(exc) from exc
             if not data:
-                raise StreamLostError("a stream between nodes broke", why="the other end closed it")
+                raise StreamLostError("stream between nodes failed", why="closed by the peer")
             self._held += data
         taken = bytes(self._held[:length])
         del self._held[:length]
@@ -67,7 +66,7 @@ class Frames:
 
 
 class RemoteStream:
-    """A client's stream on the node that has the machine, with the face of a WebSocket."""
+    """A forwarded client stream on the VM's node, with the WebSocket interface."""
 
     def __init__(self, stream: trio.abc.HalfCloseableStream) -> None:
         self._frames = Frames(stream)
@@ -90,14 +89,14 @@ class RemoteStream:
             await self._frames.send(BYTES, message)
 
     def offer(self, frames: bytes) -> bool:
-        """Never taken: between nodes messages have other frames."""
+        """Decline pre-encoded WebSocket frames, since streams between nodes use other framing."""
         return False
 
     async def tell(self, content: Mapping[str, Any]) -> None:
         await self.send(json.dumps(content))
 
     async def finish(self, problem: JsonObject | None) -> None:
-        """Say how it ended, and wait until that was heard."""
+        """Send the final status and wait for the peer to close."""
         with trio.move_on_after(PARTING):
             try:
                 if problem is None:
@@ -112,9 +111,9 @@ class RemoteStream:
 
 
 async def relay(stream: WebSocket | Upload, remote: trio.abc.HalfCloseableStream) -> None:
-    """Pass on what the client of *stream* and the node at the end of *remote* say, until one ends it.
+    """Relay messages between the client *stream* and the *remote* node until either ends.
 
-    Raises NovaCronError: as the stream would here.
+    Raises the NovaCronError that the stream would raise locally.
     """
     from novacron.orchestration.hosts.forwarder import PeerUnansweredError, error_of
 
@@ -131,7 +130,7 @@ async def relay(stream: WebSocket | Upload, remote: trio.abc.HalfCloseableStream
                     continue
                 await frames.send(TEXT, message.encode())
                 if not hasattr(stream, "send"):
-                    # An upload says nothing after its end.
+                    # An upload sends nothing after its end marker.
                     uploaded = True
                     return
             await frames.send(END)
@@ -159,9 +158,9 @@ async def relay(stream: WebSocket | Upload, remote: trio.abc.HalfCloseableStream
             failure = failure or exc
             if uploaded:
                 failure = PeerUnansweredError(
-                    "the node that got the upload did not answer",
+                    "the node that received the upload did not respond",
                     why=str(exc),
-                    remedy="it may have imported the file; check with `novacron task list --all`",
+                    remedy="the file may have been imported; check with `novacron task list --all`",
                 )
         nursery.cancel_scope.cancel()
     if failure is not None:
@@ -169,7 +168,7 @@ async def relay(stream: WebSocket | Upload, remote: trio.abc.HalfCloseableStream
 
 
 def told_of(error: NovaCronError, status: int) -> JsonObject:
-    """*error* for the node that has asked."""
+    """Serialise *error* for the node that forwarded the call."""
     return {
         "status": status,
         "code": error.code,
@@ -182,7 +181,7 @@ def told_of(error: NovaCronError, status: int) -> JsonObject:
 
 def _lost(exc: Exception) -> StreamLostError:
     return StreamLostError(
-        "lost the stream to the node that has the machine",
-        why=str(exc) or "the other end closed it",
-        remedy="`novacron nodes` says who sees that node",
+        "lost the stream to the VM's node",
+        why=str(exc) or "closed by the peer",
+        remedy="run `novacron nodes` to check that node's connectivity",
     )

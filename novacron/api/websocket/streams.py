@@ -1,7 +1,7 @@
-"""Streams of virtual machines, images and events, over WebSocket: the table of them, and what they do.
+"""The table and handlers of the WebSocket streams for VMs, images and events.
 
-Binary messages are data. Text is JSON: ``{"end": true}`` where one side has sent all, ``{"task": …}`` and
-``{"error": …}`` as answers.
+Binary messages carry data. Text messages are JSON: ``{"end": true}`` marks the end of one side's
+data; ``{"task": …}`` and ``{"error": …}`` are responses.
 """
 
 from __future__ import annotations
@@ -44,20 +44,19 @@ if TYPE_CHECKING:
     from novacron.api.operations.caller import Caller
     from novacron.orchestration import requests
 
-STOPPED = "the node stops; open the stream again once it is back"
+STOPPED = "the node is shutting down; reconnect once it is back"
 
 RECHECK = 5.0
-"""Seconds between two looks at whether the token of an open stream is still good."""
 
 END = '{"end": true}'
 
 Handler = Callable[["Caller", Any, Any], Awaitable[None]]
-"""Takes who asks, the record of the parameters, and a stream that is not open yet: what it raises before
-``accept`` is answered as any refused call."""
+"""Takes the caller, the request record and a stream that is not yet accepted. An error raised
+before ``accept`` becomes a normal error response."""
 
 
 class StreamRow(Record):
-    """One stream. If its action changes something, it is on record when it begins and when it ends."""
+    """One streaming operation. If its action is a change, its start and end are audited."""
 
     name: str
     action: str
@@ -65,17 +64,17 @@ class StreamRow(Record):
     handler: Handler
     request: str
     uploads: bool = False
-    """Whether the same can be sent as the body of a ``PUT``, which is four times as fast."""
+    """Whether the data can also be sent as a ``PUT`` body, which is four times as fast."""
     resumable: bool = False
-    """Whether a client can come back for the rest: one that reads slowly is cut off."""
+    """Whether clients can resume, so that a slow reader may be disconnected."""
     downloads: bool = False
-    """Whether a ``GET`` without an upgrade has its data as the body."""
+    """Whether a plain ``GET`` returns the data as its body."""
 
     def request_record(self) -> type[BaseModel]:
         return request_record(self.request)
 
     def described(self, prefix: str) -> JsonObject:
-        """For the OpenAPI document, which has no word for streams."""
+        """Describe the stream for the OpenAPI document's ``x-novacron`` extension."""
         from novacron.api.rest.openapi import parameters
 
         in_path = [part[1:-1] for part in self.path.split("/") if part.startswith("{")]
@@ -89,7 +88,7 @@ class StreamRow(Record):
 
 
 class Streams(Group):
-    """The streams of a node, as an application behind the gate."""
+    """The node's stream handlers, as an ASGI application behind the gate."""
 
     def __init__(self, services: Services) -> None:
         super().__init__(services)
@@ -102,8 +101,8 @@ class Streams(Group):
     async def events(
         self, caller: Caller, request: requests.FollowEvents, stream: WebSocket
     ) -> None:
-        """What changes, one text for each event; `{"lost": true}` where the node no longer has some.
-        With `kind=task` and a task's id as `name`, it follows that task on whichever node it runs."""
+        """Stream events, one text message each; `{"lost": true}` means that some were discarded.
+        With `kind=task` and a task id as `name`, follow that task on whichever node it runs."""
         if task := await TaskEvents.find(self._orchestration, caller, request):
             await self._feed.serve_task(task, request.after, stream)
         else:
@@ -112,7 +111,7 @@ class Streams(Group):
     async def console(
         self, caller: Caller, request: requests.OpenConsole, stream: WebSocket
     ) -> None:
-        """The serial console, both ways; all who look see the same. First what it showed last."""
+        """Attach to the serial console, shared by all clients. Recent output is replayed first."""
         machines = self._orchestration.machines
         machine = (await machines.view(request.vm))["id"]
         guest = await self._consoles.join(machine, partial(machines.console, machine))
@@ -124,30 +123,30 @@ class Streams(Group):
             await _relay(stream, guest)
 
     async def screen(self, caller: Caller, request: requests.OfVm, stream: WebSocket) -> None:
-        """The screen, in VNC's protocol."""
+        """Connect to the VM's display using the VNC protocol."""
         guest = await self._orchestration.machines.screen(request.vm)
         async with guest:
             await stream.accept()
             await _relay(stream, guest)
 
     async def port(self, caller: Caller, request: requests.OpenPort, stream: WebSocket) -> None:
-        """A TCP connection to a port of the guest."""
+        """Open a TCP connection to a port of the guest."""
         machines: Any = self._orchestration.machines
         guest = await machines.port(request.vm, request.port)
         async with guest:
             await stream.accept()
             if not await _relay(stream, guest):
                 raise GuestAwayError(
-                    f"the connection to port {request.port} was cut short",
-                    why="the guest reset it, or closed it before it had taken all input",
-                    remedy="look at the program that listens there",
+                    f"the connection to port {request.port} was interrupted",
+                    why="the guest reset the connection, or closed it before reading all input",
+                    remedy="check the program that listens on that port",
                 )
 
     async def upload_image(
         self, caller: Caller, request: requests.SendImage, stream: WebSocket | Upload
     ) -> None:
-        """An image of the client's: its file in messages of up to 1 MiB, then `{"end": true}`. The
-        answer is the task that goes on with it."""
+        """Upload an image file in messages of up to 1 MiB, followed by `{"end": true}`. The
+        response is the task that imports it."""
         images = self._orchestration.images
         await stream.accept()
         task = await images.receive(
@@ -165,7 +164,7 @@ class Streams(Group):
     async def import_vm(
         self, caller: Caller, request: requests.SendVm, stream: WebSocket | Upload
     ) -> None:
-        """The archive of an exported machine, sent as an image is."""
+        """Import a VM from an exported archive, uploaded in the same way as an image."""
         machines: Any = self._orchestration.machines
         await stream.accept()
         task = await machines.receive(
@@ -174,13 +173,14 @@ class Streams(Group):
         await stream.tell(self._started(task))
 
     async def export_vm(self, caller: Caller, request: requests.OfVm, stream: WebSocket) -> None:
-        """A VM as an archive, to keep or to import elsewhere; then `{"end": true, "sha256": …}`. A plain GET has the archive as its body."""
+        """Export a VM as an archive, followed by `{"end": true, "sha256": …}`. A plain GET returns
+        the archive as its body."""
         import hashlib
 
         machines: Any = self._orchestration.machines
         found = hashlib.sha256()
         async with contextlib.aclosing(machines.send(request.vm, str(caller))) as chunks:
-            # The first part before the stream opens: what cannot be exported is refused as any call.
+            # Read a chunk before accepting, so a failed export gets a normal error response.
             chunk = await anext(chunks, b"")
             await stream.accept()
             while chunk:
@@ -211,7 +211,7 @@ class Streams(Group):
         )
 
     def find(self, prefix: str, path: str) -> tuple[StreamRow, dict[str, str]] | None:
-        """The row at *path*, and what the path holds."""
+        """Return the stream operation at *path* and its path parameters, or None."""
         for row in self.rows():
             found = matched(prefix + row.path, path)
             if found is not None:
@@ -221,14 +221,13 @@ class Streams(Group):
     async def serve(
         self, row: StreamRow, in_path: dict[str, str], scope: Scope, receive: Receive, send: Send
     ) -> None:
-        """Answer a call that the gate has let through. Raises what the call is refused with, and what
-        broke an open stream."""
+        """Serve an authorised stream request. Errors before and after it opens propagate."""
         from novacron.api.rest.validation import read_query
 
         uploaded = scope["method"] == "PUT"
         downloaded = row.downloads and not wants_websocket(scope["headers"])
         if not uploaded and not downloaded and (fault := fault_of(scope)):
-            raise StreamInvalidError("the stream cannot be opened", why=fault)
+            raise StreamInvalidError("cannot open the stream", why=fault)
         query = parse_qsl(scope["query_string"].decode("latin-1"), keep_blank_values=True)
         in_path, node = named_node(in_path, scope["state"].get("node", ""))
         request = read_query(row.request_record(), in_path, query)
@@ -258,7 +257,7 @@ class Streams(Group):
                 raise
 
         async def opening(message: Any) -> None:
-            # It may last as long as it likes from here on.
+            # An open stream has no deadline.
             scope["state"]["deadline"].deadline = math.inf
             await send(message)
 
@@ -267,7 +266,7 @@ class Streams(Group):
     async def placed(
         self, row: StreamRow, caller: Caller, request: BaseModel, node: str
     ) -> Callable[[Any], Awaitable[None]]:
-        """The row's own handler, or one that relays to the node which the stream is about."""
+        """Return a handler that runs the stream locally or relays it to its target node."""
         await opened(self._services)
         forwarder = self._orchestration.forwarder
         owner = await forwarder.owner(request, caller.principal, node)
@@ -285,19 +284,19 @@ class Streams(Group):
         return work
 
     async def run(self, row: StreamRow, caller: Caller, request: Any, stream: Any) -> None:
-        """Do what *row* says with a stream of this node's machines."""
+        """Run the stream operation *row* on this node."""
         try:
             await row.handler(caller, request, stream)
         except OSError as exc:
             raise GuestAwayError(
-                "the machine cannot be reached",
+                "cannot connect to the VM",
                 why=exc.strerror or str(exc),
-                remedy="see what it does with `novacron vm show`",
+                remedy="check the VM's state with `novacron vm show`",
             ) from exc
 
 
 class Upload:
-    """A file that comes as the body of a ``PUT``, with the interface of a stream."""
+    """A file uploaded as the body of a ``PUT``, with the WebSocket interface."""
 
     def __init__(self, scope: Scope, receive: Receive, send: Send) -> None:
         self._scope = scope
@@ -323,7 +322,7 @@ class Upload:
 
 
 async def end_with_token(authenticate: Callable[[], Awaitable[object]]) -> None:
-    """Raises UnauthenticatedError once the caller's token has expired or was revoked."""
+    """Recheck the caller's token periodically; raise UnauthenticatedError once it is invalid."""
     while True:
         await trio.sleep(RECHECK)
         try:
@@ -331,7 +330,7 @@ async def end_with_token(authenticate: Callable[[], Awaitable[object]]) -> None:
         except UnauthenticatedError:
             raise
         except NovaCronError:
-            continue  # The database of the cluster's tokens is away: no reason to end a console.
+            continue  # An unavailable token database must not end a console session.
 
 
 async def _tell(stream: WebSocket, error: NovaCronError) -> None:
@@ -345,11 +344,7 @@ async def _tell(stream: WebSocket, error: NovaCronError) -> None:
 
 
 async def _sent(stream: WebSocket | Upload) -> AsyncIterator[bytes]:
-    """The client's data, up to its end message.
-
-    Raises:
-      StreamInvalidError: it closed before, or said something else.
-    """
+    """Yield uploaded chunks up to the end marker; raise StreamInvalidError if it is missing."""
     while True:
         message = await stream.receive()
         if isinstance(message, bytes):
@@ -358,11 +353,11 @@ async def _sent(stream: WebSocket | Upload) -> AsyncIterator[bytes]:
             return
         else:
             raise StreamInvalidError(
-                "the upload is not whole",
-                why="it was closed before the end"
+                "incomplete upload",
+                why="the stream was closed before the end marker"
                 if message is None
-                else 'a text that is not {"end": true} came in between',
-                remedy="send it again",
+                else 'received a text message other than {"end": true}',
+                remedy="repeat the upload",
             )
 
 
@@ -375,8 +370,7 @@ def _is_end(message: str) -> bool:
 
 
 async def _relay(stream: WebSocket, guest: trio.abc.Stream) -> bool:
-    """Bytes both ways, until the guest has ended its side or the client has closed. False where the
-    guest's connection was interrupted, so that bytes may be lost."""
+    """Copy bytes between client and guest until either closes; return False if data was lost."""
     undelivered = reset = False
 
     async def up() -> None:
@@ -387,7 +381,7 @@ async def _relay(stream: WebSocket, guest: trio.abc.Stream) -> bool:
                 try:
                     await guest.send_all(message)
                 except trio.BrokenResourceError:
-                    return  # What the guest sent before still goes to the client.
+                    return  # The guest's earlier output still reaches the client.
                 undelivered = False
             elif _is_end(message) and isinstance(guest, trio.abc.HalfCloseableStream):
                 with suppress(trio.BrokenResourceError):
