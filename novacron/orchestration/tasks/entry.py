@@ -18,10 +18,10 @@ class Entry:
         "changed",
         "pace",
         "progress",
+        "published_at",
         "retrying_rollback",
         "rollback_lock",
         "scope",
-        "shown",
         "task",
         "trace",
         "version",
@@ -33,7 +33,7 @@ class Entry:
         self.version = 1
         self.progress = Progress()
         self.pace = Pace()
-        self.shown = 0.0
+        self.published_at = 0.0
         self.changed = trio.Event()
         self.scope: trio.CancelScope | None = None
         self.cancel_requested = False
