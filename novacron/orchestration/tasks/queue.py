@@ -548,8 +548,8 @@ class Tasks:
         entry.progress = progress
         entry.trace.step(progress.text)
         now = trio.current_time()
-        if now - entry.shown >= PROGRESS_INTERVAL or progress.done == progress.total:
-            entry.shown = now
+        if now - entry.published_at >= PROGRESS_INTERVAL or progress.done == progress.total:
+            entry.published_at = now
             self._publish(entry)
 
     def _publish(self, entry: Entry) -> None:
