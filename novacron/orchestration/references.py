@@ -1,4 +1,4 @@
-"""Finding what an operator means: by name, by id, by the beginning of an id."""
+"""Resolves a user's reference to an object: by name, id or id prefix."""
 
 from __future__ import annotations
 
@@ -12,18 +12,15 @@ from novacron.vm.errors import VmInvalidError, VmNotFoundError
 T = TypeVar("T")
 
 SHORTEST = 4
-"""Characters of an id that must be given."""
 ID_LENGTH = 36
 
 
 def find(
     reference: str, known: Mapping[str, T], name_of: Callable[[T], str], what: str, listing: str
 ) -> T:
-    """The one of *known* (by id) that *reference* names. Names go before ids, in any letter case.
+    """Look up an item of *known* by id, case-insensitive name or id prefix.
 
-    Raises:
-      VmNotFoundError: none; the nearest name is given.
-      VmInvalidError: several have the name, or several ids begin so.
+    Raises VmNotFoundError, with the closest name, or VmInvalidError if *reference* is ambiguous.
     """
     if reference in known:
         return known[reference]
@@ -33,31 +30,31 @@ def find(
         return known[named[0]]
     if named:
         raise VmInvalidError(
-            f"{reference} is not clear",
-            why=f"{len(named)} have that name: {', '.join(sorted(named))}",
-            remedy=f"give the beginning of an id; `{listing}` shows them",
+            f"the name {reference} is ambiguous",
+            why=f"it matches {len(named)} ids: {', '.join(sorted(named))}",
+            remedy=f"use an id or id prefix; `{listing}` lists them",
         )
     matching = matching_ids(reference, known)
     if len(matching) == 1:
         return known[matching[0]]
     if matching:
         raise VmInvalidError(
-            f"{reference} is not clear",
-            why=f"{len(matching)} ids begin so",
+            f"ambiguous id prefix {reference}",
+            why=f"{len(matching)} ids start with that prefix",
             remedy="give more characters of the id, or the name",
         )
     names = {name.lower(): name for name in map(name_of, known.values())}
     near = difflib.get_close_matches(wanted, names, 1)
     raise VmNotFoundError(
         f"there is no {what} {reference}",
-        remedy=f"did you mean {names[near[0]]}? `{listing}` shows all"
+        remedy=f"did you mean {names[near[0]]}? `{listing}` lists all"
         if near and near[0]
-        else f"`{listing}` shows what there is",
+        else f"run `{listing}` to list all",
     )
 
 
 def matching_ids(reference: str, ids: Collection[str]) -> list[str]:
-    """Those that begin with *reference*."""
+    """Return the ids that start with *reference*."""
     wanted = reference.lower()
     if wanted in ids:
         return [wanted]
@@ -67,7 +64,7 @@ def matching_ids(reference: str, ids: Collection[str]) -> list[str]:
 
 
 def ambiguous_name(reference: str, vms: Sequence[tuple[str, str, str]]) -> VmInvalidError:
-    """*vms*: id, name and node of each VM that *reference* may mean."""
+    """Build the error for a name that matches several *vms*, each given as (id, name, node)."""
     places = {id: f"{name}@{node}" for id, name, node in vms}
     counts = Counter(place.lower() for place in places.values())
     choices = sorted(
@@ -75,7 +72,7 @@ def ambiguous_name(reference: str, vms: Sequence[tuple[str, str, str]]) -> VmInv
         for id, place in places.items()
     )
     return VmInvalidError(
-        f"{reference} may be any of several virtual machines",
-        why=f"there are {', '.join(choices)}",
-        remedy="name one of them so, or by its id",
+        f"the VM name {reference} is ambiguous",
+        why=f"it matches {', '.join(choices)}",
+        remedy="specify the VM as NAME@NODE, or by its id",
     )

@@ -1,8 +1,6 @@
-"""Requests about virtual machines, images and tasks: one record for each request, the same from
-the interface that takes it to the code that does it.
+"""Request models for VMs, images and tasks, shared by the API and the code that serves it.
 
-A field that a route names in its path has the path's name. Annotations are objects, not strings:
-pydantic would compile each.
+A path parameter's field has the same name. Annotations are objects: pydantic would compile strings.
 """
 
 from typing import TYPE_CHECKING, Annotated, Any, Literal, Self, get_args
@@ -27,30 +25,28 @@ Reference = Annotated[str, Field(**REFERENCE_LIMITS)]
 ImageReference = Annotated[
     str, Field(min_length=1, max_length=400, pattern=r"^[A-Za-z0-9._-]+(@[A-Za-z0-9._-]+)?$")
 ]
-"""The same, a SHA-256, or NAME@NODE where nodes have different images of that name."""
+"""A reference, a SHA-256, or NAME@NODE if nodes have different images with that name."""
 
 
 class Request(BaseModel):
-    """Unknown fields are errors: a misspelt option must not be ignored."""
+    """The base of all requests. Unknown fields are errors, so a misspelt option is not ignored."""
 
     model_config = ConfigDict(extra="forbid", frozen=True, defer_build=True)
 
 
 class OfVm(Request):
-    """One virtual machine."""
+    """Identifies a VM."""
 
-    vm: Reference = Field(
-        description="The machine's name or id, or the first characters of its id."
-    )
+    vm: Reference = Field(description="The VM's name, id or id prefix.")
 
 
 class PublishedPort(Request):
-    """A port of the guest that this host answers for."""
+    """A guest port that is forwarded from a host port."""
 
     protocol: Literal["tcp", "udp"] = Field("tcp", description="The protocol of both ports.")
-    host_address: str = Field("127.0.0.1", max_length=64, description="Address of this host.")
-    host_port: int = Field(ge=1, le=65535, description="Port of this host.")
-    guest_port: int = Field(ge=1, le=65535, description="Port of the guest.")
+    host_address: str = Field("127.0.0.1", max_length=64, description="Host address to listen on.")
+    host_port: int = Field(ge=1, le=65535, description="Host port to listen on.")
+    guest_port: int = Field(ge=1, le=65535, description="Guest port to forward to.")
 
     def stored(self) -> Publish:
         return Publish(**self.model_dump())
@@ -68,7 +64,7 @@ def _field(one: Declaration, default: object, description: str) -> Any:
 
 
 def _automatic(name: str, choice: str) -> Any:
-    """The field of a setting that the node chooses for a new VM unless it is given."""
+    """Return the field of a setting that the node chooses for a new VM unless it is given."""
     one = SETTINGS[name]
     return _field(one, None, f"{one.setting.description} Null: {choice}.")
 
@@ -101,49 +97,51 @@ else:
 
 
 class CreateVm(_NewSettings):
-    """A virtual machine to create."""
+    """The spec of a VM to create."""
 
     name: Name = Field(
-        description="Its name and the guest's host name: letters, digits, - and dots."
+        description="The VM's name and the guest's host name: letters, digits, - and dots."
     )
     image: ImageReference | None = Field(
-        None, description="Disk image that its first disk is cloned from."
+        None, description="Disk image to clone the root disk from."
     )
     disk_bytes: Bytes | None = Field(
         None,
-        description="Size of its first disk, in bytes. Null: that of the image; without one, no disk.",
+        description="Size of the root disk, in bytes. Null: the image's size, or no disk without an image.",
     )
-    pool: Reference = Field("local", description="Storage pool for its disks.")
+    pool: Reference = Field("local", description="Storage pool for the VM's disks.")
     kernel: ImageReference | None = Field(
-        None, description="Image of the kind boot: a kernel to start directly."
+        None, description="Kernel to boot directly: an image of kind boot."
     )
     initrd: ImageReference | None = Field(
-        None, description="Image of the kind boot: the kernel's initial file system."
+        None, description="Initial RAM disk for the kernel: an image of kind boot."
     )
     iso: ImageReference | None = Field(
-        None, description="Image of the kind iso: a medium to install from."
+        None, description="ISO to install from: an image of kind iso."
     )
-    display: Literal["none", "vnc"] | None = _automatic("display", "with an iso")  # type: ignore[assignment]
+    display: Literal["none", "vnc"] | None = _automatic(
+        "display", "vnc with an ISO, otherwise none"
+    )  # type: ignore[assignment]
     cpu_model: str | None = _automatic("cpu_model", "auto")  # type: ignore[assignment]
     ssh_keys: tuple[Annotated[str, Field(max_length=16384)], ...] = Field(
-        (), max_length=64, description="Public keys that may log in to the guest, by cloud-init."
+        (), max_length=64, description="SSH public keys that cloud-init installs in the guest."
     )
     user_data: str = Field(
-        "", max_length=512 * 1024, description="User data for cloud-init, as it is."
+        "", max_length=512 * 1024, description="User data for cloud-init, passed unchanged."
     )
     publish: tuple[PublishedPort, ...] = Field(
-        (), max_length=64, description="Ports of the guest that this host answers for."
+        (), max_length=64, description="Guest ports to forward from the host."
     )
     bridge: str | None = Field(
         None,
         pattern=r"^[A-Za-z0-9_.-]{1,15}$",
-        description="Bridge of this host to connect it to. Null: a network of its own, behind this host.",
+        description="Host bridge to attach the NIC to. Null: a private user-mode network with NAT.",
     )
-    start: bool = Field(True, description="Whether it is started at once.")
+    start: bool = Field(True, description="Start the VM immediately.")
 
     @model_validator(mode="after")
     def _unset_new_defaults(self) -> Self:
-        """An older node that this is passed on to refuses a field that it lacks, even at its default."""
+        """Unset newer settings left at their default: an older node rejects fields it lacks."""
         for name, one in SETTINGS.items():
             if one.spec_version > FIRST_SPEC_VERSION and getattr(self, name) == one.default:
                 self.model_fields_set.discard(name)
@@ -151,31 +149,31 @@ class CreateVm(_NewSettings):
 
 
 class EditVm(_ChangedSettings):
-    """The settings to change; null: as it is."""
+    """The VM settings to change; null leaves a setting unchanged."""
 
-    name: Name | None = Field(None, description="Its new name.")
+    name: Name | None = Field(None, description="The VM's new name.")
     publish: tuple[PublishedPort, ...] | None = Field(
-        None, max_length=64, description="All ports of the guest that this host answers for."
+        None, max_length=64, description="Guest ports to forward from the host; replaces the list."
     )
     eject: bool = Field(False, description="Eject the ISO.")
 
 
 class DeleteVm(OfVm):
-    force: bool = Field(False, description="Also one that runs; it is ended at once.")
+    force: bool = Field(False, description="Delete the VM even if it is running.")
 
 
 class RestartVm(OfVm):
-    force: bool = Field(False, description="Without asking the guest.")
+    force: bool = Field(False, description="Restart without shutting the guest down.")
 
 
 class StopVm(OfVm):
-    force: bool = Field(False, description="Without asking the guest.")
+    force: bool = Field(False, description="Power off without shutting the guest down.")
     timeout: float = Field(60.0, gt=0, le=3600, description="Seconds the guest has to shut down.")
 
 
 class TakeSnapshot(OfVm):
     name: Name = Field(description="The snapshot's name.")
-    memory: bool = Field(True, description="Whether the memory of a running machine is kept too.")
+    memory: bool = Field(True, description="Also save the memory of a running VM.")
 
 
 class RestoreSnapshot(OfVm):
@@ -188,22 +186,20 @@ class DeleteSnapshot(OfVm):
 
 class CloneVm(OfVm):
     name: Name = Field(description="The clone's name.")
-    snapshot: Reference | None = Field(
-        None, description="Snapshot to clone. Null: its disks as they are."
-    )
-    start: bool = Field(False, description="Whether the clone is started.")
+    snapshot: Reference | None = Field(None, description="Snapshot to clone. Null: current disks.")
+    start: bool = Field(False, description="Start the clone.")
 
 
 class OfReplica(Request):
-    replica: Reference = Field(description="Name or id of the machine that it is a replica of.")
+    replica: Reference = Field(description="Name or id of the replicated VM.")
 
 
 class CloneReplica(OfReplica):
-    name: Name = Field(description="The new machine's name.")
+    name: Name = Field(description="The new VM's name.")
 
 
 class RecoverVm(Request):
-    """A VM whose node is down, on the node that takes the call."""
+    """Recover a VM whose node is down, on the node that receives this request."""
 
     name: str = Field(
         min_length=1, max_length=320, description="The VM's name or id, or NAME@NODE."
@@ -212,39 +208,35 @@ class RecoverVm(Request):
         False,
         description="Confirms that the VM's host is powered off. Not needed after its node was removed.",
     )
-    start: bool = Field(True, description="Whether it is started if it was running.")
+    start: bool = Field(True, description="Start the VM if it was running.")
     forget: bool = Field(
         False, description="Only delete the cluster's record of the VM, and leave its files."
     )
 
 
 class OfTrashEntry(Request):
-    entry: Reference = Field(
-        description="The entry's id, or the first four or more characters of it."
-    )
+    entry: Reference = Field(description="The trash entry's id or id prefix (4+ characters).")
 
 
 class RestoreTrashEntry(OfTrashEntry):
     name: Name | None = Field(
         None,
-        description="For an entry whose VM is gone, the new VM's name; for a disk, the disk's.",
+        description="The name for a restored VM that had been deleted, or for a restored disk.",
     )
 
 
 class AddDisk(OfVm):
     name: Name = Field(description="The disk's name, which the guest sees as its serial number.")
-    size_bytes: Bytes = Field(description="Its size, in bytes.")
-    pool: Reference | None = Field(
-        None, description="Pool that it lies in. Null: that of the machine."
-    )
+    size_bytes: Bytes = Field(description="The disk's size, in bytes.")
+    pool: Reference | None = Field(None, description="Storage pool. Null: the VM's pool.")
 
 
 class ResizeDisk(OfVm):
     disk: Reference = Field(description="The disk's name.")
-    size_bytes: Bytes | None = Field(None, description="Its new size, in bytes; larger than now.")
+    size_bytes: Bytes | None = Field(None, description="The new, larger size, in bytes.")
     grow_bytes: Bytes | None = Field(
         None,
-        description="Instead: how many bytes to add to the size that it has when the task runs.",
+        description="Bytes to add to the disk's size when the task runs, instead of size_bytes.",
     )
 
 
@@ -253,36 +245,38 @@ class RemoveDisk(OfVm):
 
 
 class MigrateVm(OfVm):
-    """To another node of the cluster, while it runs or as it is stopped."""
+    """Migrate a running or stopped VM to another node of the cluster."""
 
     to: str = Field(
-        min_length=1, max_length=255, description="The other node's name, id or address."
+        min_length=1, max_length=255, description="The destination node's name, id or address."
     )
     max_downtime: float = Field(
-        0.3, gt=0, le=60, description="Seconds that it may stand still while it changes over."
+        0.3, gt=0, le=60, description="Maximum downtime at switch-over, in seconds."
     )
     limit_bps: int = Field(
-        0, ge=0, lt=2**53, description="Most bytes a second for its memory; 0: no limit."
+        0,
+        ge=0,
+        lt=2**53,
+        description="Rate limit for copying RAM, in bytes per second; 0: no limit.",
     )
-    offline: bool = Field(False, description="Whether one that runs is shut down for it.")
+    offline: bool = Field(False, description="Shut a running VM down for the migration.")
     deadline_seconds: float | None = Field(
         None,
         gt=0,
         le=366 * 86400,
-        description="Seconds in which it is to be there: others on its link make room. Refused where "
-        "that cannot be done; one that is late goes on.",
+        description="Seconds within which the migration should finish; other transfers on the link yield bandwidth. An infeasible deadline is refused; a late migration continues.",
     )
     floor_bps: int = Field(
-        0, ge=0, lt=2**53, description="Bytes a second that others on its link leave to it."
+        0, ge=0, lt=2**53, description="Guaranteed bandwidth on the link, in bytes per second."
     )
 
 
 class Rebalance(Request):
-    """Machines that run to other nodes, one after the other, so that no node is too full."""
+    """Migrate running VMs one at a time so that no node is overloaded."""
 
     even: bool = Field(
         False,
-        description="Whether machines are spread evenly, also where no node is fuller than it may be.",
+        description="Spread VMs evenly, even if no node is over its fill limit.",
     )
 
 
@@ -291,48 +285,53 @@ class DrainNode(Request):
         None,
         min_length=1,
         max_length=255,
-        description="Where they go. Null: each to the node that is best for it.",
+        description="Destination node for the VMs. Null: the best node for each VM.",
     )
-    reason: str = Field("", max_length=200, description="Why, for whoever looks.")
+    reason: str = Field("", max_length=200, description="Reason for the drain, for operators.")
     for_shutdown: bool = Field(
         False,
-        description="Whether the host is about to shut down: only running machines with on_host_shutdown migrate move, and they come back when the node starts again.",
+        description="The host is about to shut down: migrate only running VMs with on_host_shutdown migrate, and bring them back when the node starts again.",
     )
 
 
 class Execute(OfVm):
-    """A command to run in the guest, by its guest agent."""
+    """A command to run in the guest through its guest agent."""
 
     command: tuple[str, ...] = Field(
         min_length=1, max_length=1000, description="The program and its arguments."
     )
-    input: str | None = Field(None, description="What it reads on standard input.")
+    input: str | None = Field(None, description="Data for the program's standard input.")
     encoding: Literal["text", "base64"] = Field(
         "text",
         description="The encoding of input and outputs. text: UTF-8, with invalid bytes replaced.",
     )
     timeout: float = Field(
-        60.0, gt=0, le=3600, description="Seconds until it is left alone and the call fails."
+        60.0,
+        gt=0,
+        le=3600,
+        description="Seconds after which the request fails; the program keeps running.",
     )
 
 
 class ReadLog(OfVm):
-    bytes: int = Field(65536, ge=1, le=1024**2, description="How much of its end, in bytes.")
+    bytes: int = Field(
+        65536, ge=1, le=1024**2, description="Bytes to read from the end of the log."
+    )
 
 
 class ReadUsage(Request):
-    span: Literal["hour", "day"] = Field("day", description="How far back.")
+    span: Literal["hour", "day"] = Field("day", description="The period to report.")
 
 
 class ReadVmUsage(ReadUsage, OfVm):
-    """Read a machine's use of resources."""
+    """Read a VM's resource usage."""
 
 
 class OpenConsole(OfVm):
-    """The serial console of a machine."""
+    """Open the serial console of a VM."""
 
     replay: int = Field(
-        4096, ge=0, le=1024**2, description="How much of what it showed last comes first, in bytes."
+        4096, ge=0, le=1024**2, description="Bytes of recent console output to send first."
     )
 
 
@@ -343,37 +342,35 @@ class OpenPort(OfVm):
 
 
 class SendVm(Request):
-    """The archive of an exported machine, on its way here."""
+    """Upload the archive of an exported VM."""
 
-    name: Name | None = Field(None, description="Its name here. Null: the one it had.")
+    name: Name | None = Field(None, description="The VM's name. Null: the name in the archive.")
     size: int = Field(0, ge=0, lt=2**63, description="Size of the archive, in bytes; 0: unknown.")
-    pool: Reference = Field("local", description="Pool for its disks and images.")
+    pool: Reference = Field("local", description="Storage pool for the VM's disks and images.")
 
 
 class SendImage(Request):
-    """An image on its way here."""
+    """Upload an image."""
 
-    name: Name | None = Field(None, description="Its name. Null: what the content suggests.")
+    name: Name | None = Field(None, description="The image's name. Null: derived from the file.")
     kind: Literal["disk", "iso", "boot"] | None = Field(
-        None, description="Null: what the content is."
+        None, description="Image kind. Null: detected from the content."
     )
-    file: str = Field("", max_length=255, description="Name of the file, for people.")
+    file: str = Field("", max_length=255, description="Name of the uploaded file, for display.")
     sha256: str | None = Field(
-        None, pattern="^[0-9a-fA-F]{64}$", description="Its SHA-256; another content is refused."
+        None, pattern="^[0-9a-fA-F]{64}$", description="Expected SHA-256; a mismatch is refused."
     )
     size: int = Field(0, ge=0, lt=2**63, description="Size of the file, in bytes; 0: unknown.")
-    pool: Reference = Field("local", description="Pool that it is kept in.")
+    pool: Reference = Field("local", description="Storage pool for the image.")
 
 
 class ListImages(Request):
-    kind: Literal["disk", "iso", "boot"] | None = Field(None, description="Only of this kind.")
-    sha256: str | None = Field(None, pattern="^[0-9a-f]{64}$", description="Only with this hash.")
+    kind: Literal["disk", "iso", "boot"] | None = Field(None, description="Filter by image kind.")
+    sha256: str | None = Field(None, pattern="^[0-9a-f]{64}$", description="Filter by SHA-256.")
 
 
 class OfImage(Request):
-    image: Reference = Field(
-        description="The image's name or id, or the first characters of its id."
-    )
+    image: Reference = Field(description="The image's name, id or id prefix.")
 
 
 class OfClusterImage(Request):
@@ -392,87 +389,91 @@ class CheckPools(Request):
 
 
 class ImportImage(Request):
-    """An image to fetch from a web server."""
+    """An image to download from a web server."""
 
     url: str = Field(
-        pattern=r"^https?://.+", max_length=4096, description="Where it is: http:// or https://."
+        pattern=r"^https?://.+", max_length=4096, description="The image's http:// or https:// URL."
     )
-    name: Name | None = Field(None, description="Its name. Null: that of the file.")
+    name: Name | None = Field(None, description="The image's name. Null: the file's name.")
     kind: Literal["disk", "iso", "boot"] | None = Field(
-        None, description="Null: what the content is."
+        None, description="Image kind. Null: detected from the content."
     )
     sha256: str | None = Field(
-        None, pattern="^[0-9a-fA-F]{64}$", description="Its SHA-256; another content is refused."
+        None, pattern="^[0-9a-fA-F]{64}$", description="Expected SHA-256; a mismatch is refused."
     )
-    pool: Reference = Field("local", description="Pool that it is kept in.")
+    pool: Reference = Field("local", description="Storage pool for the image.")
 
 
 class ListTasks(Request):
     state: Literal["all", "active", "ended"] = Field(
-        "all", description="Those under way, those that ended, or all."
+        "all", description="Which tasks to list: active, ended or all."
     )
 
 
 class OfTask(Request):
-    task: Reference = Field(
-        description="The task's id, or the first four or more characters of it."
-    )
+    task: Reference = Field(description="The task's id or id prefix (4+ characters).")
 
 
 class WatchTask(OfTask):
     wait: float = Field(0.0, ge=0, le=20, description="Seconds to wait for a newer version.")
-    version: int = Field(0, ge=0, description="The version that is known.")
+    version: int = Field(0, ge=0, description="The last version that the client has seen.")
 
 
 class _EventFilter(Request):
     kind: str | None = Field(
         None,
         pattern=r"^(vm|image|task|node)(,(vm|image|task|node)){0,3}$",
-        description="Only of these kinds, with commas between: vm, image, task, node.",
+        description="Comma-separated event kinds to return: vm, image, task, node.",
     )
     name: str | None = Field(
-        None, min_length=1, max_length=128, description="Only about what has this name or id."
+        None,
+        min_length=1,
+        max_length=128,
+        description="Only events about the object with this name or id.",
     )
 
 
 class FollowEvents(_EventFilter):
     after: int | None = Field(
-        None, ge=0, description="Number of the last event that is known. Null: from now on."
+        None, ge=0, description="Number of the last event seen. Null: only new events."
     )
 
 
 class ReadEvents(FollowEvents):
-    wait: float = Field(0.0, ge=0, le=20, description="Seconds to wait for one.")
+    wait: float = Field(0.0, ge=0, le=20, description="Seconds to wait for an event.")
 
 
 class ReadClusterEvents(_EventFilter):
     """A page of the events of all nodes."""
 
     node: str | None = Field(
-        None, min_length=1, max_length=253, description="Only of the node with this name or id."
+        None,
+        min_length=1,
+        max_length=253,
+        description="Only events of the node with this name or id.",
     )
     cursor: str | None = Field(
         None,
         max_length=14000,
         pattern=r"^e(\.[0-9a-f]{12}-[0-9]{1,18})*$",
-        description="The `cursor` of the previous page. Null: begin with the oldest events that are kept.",
+        description="The `cursor` of the previous page. Null: start at the oldest retained event.",
     )
-    limit: int = Field(1000, ge=1, le=2048, description="How many at most.")
-    wait: float = Field(0.0, ge=0, le=20, description="Seconds to wait for one.")
+    limit: int = Field(1000, ge=1, le=2048, description="Maximum number of events.")
+    wait: float = Field(0.0, ge=0, le=20, description="Seconds to wait for an event.")
 
 
 class Cordon(Request):
-    reason: str = Field("", max_length=200, description="Why, for whoever looks.")
+    reason: str = Field("", max_length=200, description="Reason for the cordon, for operators.")
     until: float | None = Field(
         None,
         gt=0,
         le=2**40,
-        description="When it ends by itself, in seconds since the epoch. Null: when it is ended.",
+        description="When the cordon expires, in seconds since the epoch. Null: never.",
     )
 
 
 class RunDoctor(Request):
-    """The checks of a host."""
+    """Run the diagnostic checks of a host."""
 
     timeout_seconds: float = Field(
         30.0, ge=1, le=600, description="A check that takes longer is reported as failed."
@@ -480,17 +481,17 @@ class RunDoctor(Request):
 
 
 class ListAll(Request):
-    """The machines of all nodes."""
+    """List the VMs of all nodes."""
 
     fresh: bool = Field(
-        True, description="Whether the others are asked now. false: as they are known, at once."
+        True, description="Query the other nodes now. false: return their cached state immediately."
     )
 
 
 class OfVmName(Request):
-    """The name of a VM of any node."""
+    """The name of a VM on any node."""
 
-    name: Name = Field(description="The name, in any letter case.")
+    name: Name = Field(description="The VM's name; case-insensitive.")
 
 
 class OfHost(Request):
@@ -499,5 +500,5 @@ class OfHost(Request):
     node: str = Field(
         min_length=1,
         max_length=255,
-        description="Its name or id, or the first four or more characters of its id.",
+        description="The node's name, id or id prefix (4+ characters).",
     )

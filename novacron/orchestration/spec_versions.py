@@ -1,5 +1,4 @@
-"""Asks a node which VM specs it can hold, before it is sent one: an old release would silently drop what it
-does not know."""
+"""Checks a peer's VM spec version first: an older release would silently drop unknown fields."""
 
 from __future__ import annotations
 
@@ -24,11 +23,10 @@ def serve_spec_version(peers: Peers) -> None:
 
 
 async def check_node_holds(peers: Peers, node: Node, vm: Vm, what: str) -> None:
-    """Check that *node* knows everything that *vm* uses. *what* fails otherwise, as in "cannot migrate web".
+    """Check that the release on *node* supports every setting that *vm* uses.
 
-    Raises:
-      VmUnavailableError: its release is too old.
-      NetworkError: it does not respond.
+    *what* is the error summary, such as "cannot migrate web". Raises VmUnavailableError,
+    NetworkError.
     """
     if required_version(vm) == FIRST_SPEC_VERSION:
         return

@@ -1,4 +1,4 @@
-"""Reads the host's stored records. One that cannot be read is reported and left as it is."""
+"""Loads the host's stored records. An unreadable record is reported and left untouched."""
 
 from __future__ import annotations
 
@@ -15,16 +15,16 @@ Model = TypeVar("Model", bound=Stored)
 
 
 class UnreadableRecord(Record):
-    """A stored record that is damaged, or that a later release wrote."""
+    """A stored record that is corrupt, or was written by a later release."""
 
     subject: str
-    """What it describes, such as VM, image or task."""
+    """What the record describes, such as VM, image or task."""
     body: str
     why: str
 
     @property
     def id(self) -> str:
-        """Empty if not even that can be found."""
+        """The record's id, or empty if it cannot be extracted."""
         return self._field("id")
 
     @property
@@ -33,10 +33,7 @@ class UnreadableRecord(Record):
 
     @property
     def notice(self) -> str:
-        return (
-            f"the record of {self.subject} {self.name} cannot be read ({self.why}); it is kept but "
-            "not used. Run the release that wrote it, or restore vm/state.db from a backup"
-        )
+        return f"the record of {self.subject} {self.name} cannot be read ({self.why}); it is retained but not used. Run the release that wrote it, or restore vm/state.db from a backup"
 
     def _field(self, name: str) -> str:
         found = re.search(rf'"{name}":\s*"([\w.-]{{1,64}})"', self.body)
@@ -46,7 +43,7 @@ class UnreadableRecord(Record):
 async def load_records(
     records: HostRecords, kind: str, model: type[Model], subject: str
 ) -> tuple[list[Model], list[UnreadableRecord]]:
-    """The records of *kind* that can be read, and the others. Raises DatabaseError."""
+    """Load the records of *kind*; return the valid and the unreadable. Raises DatabaseError."""
     readable, unreadable = [], []
     for body in await records.load(kind):
         try:

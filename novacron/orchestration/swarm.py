@@ -1,4 +1,4 @@
-"""This node's part in the cluster: what it knows of the other hosts, and what it decides with them."""
+"""Constructs and wires the cluster-wide services: scheduling, replication and fail-over."""
 
 from __future__ import annotations
 
@@ -38,12 +38,11 @@ if TYPE_CHECKING:
 
 
 class Swarm:
-    """Args:
-    mode: The network mode as it is now.
-    opened: Returns once the records of this node are read. Before that there seems to be no machine, and
-      whoever asks would believe it.
-    state: What the nodes share.
-    company: Returns once this node knows another.
+    """This node's cluster-wide services.
+
+    *mode* returns the current network mode. *wait_open* returns once this node's records are
+    loaded; before that it would report no VMs. *wait_for_peer* returns once this node knows
+    another.
     """
 
     def __init__(
@@ -254,23 +253,23 @@ class Swarm:
         )
 
     async def gossip(self) -> None:
-        """Tell the others what changes here, and hear what changes there."""
+        """Exchange host reports with the other nodes."""
         if self._state is None:
             return
         await self._company()
         store = await self._state.store()
-        # Here: a node that is alone needs none of it.
+        # Imported late: a standalone node does not need it.
         from novacron.orchestration.hosts.reports import Reports
 
         await Reports(store, self.neighbours, self._events, self._report).run()
 
     async def share_names(self) -> None:
-        """Keep the names of this node's VMs in the shared state."""
+        """Publish the names of this node's VMs in the cluster state."""
         if self._state is not None:
             await self.names.run(await self._state.wait_started())
 
     async def follow_renames(self) -> None:
-        """Keep the references of this node's VMs to those of other nodes up to date."""
+        """Update local VMs' references when VMs on other nodes are renamed."""
         await self._company()
         await follow_renames(self._inventory, self.neighbours)
 

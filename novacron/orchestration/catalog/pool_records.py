@@ -1,6 +1,6 @@
-"""The records of VMs in their shared pool, where they stay current without a quorum.
+"""Copies of VM records in their shared pool, which stay current without a quorum.
 
-Each node that has had a VM writes a file of its own, so no node can overwrite what another has written.
+Each node that has hosted a VM writes its own file, so nodes never overwrite each other.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ KIND: Final = "pool_record"
 
 
 class _Written(Stored):
-    """Saved before the file. So a file that is newer shows that the data directory was restored."""
+    """Saved before the pool's file, so a newer file shows that the data directory was restored."""
 
     id: str
     pool: str
@@ -31,13 +31,13 @@ class _Written(Stored):
 
 
 async def read_pool_records(pools: Pools, id: str, pool: str) -> list[VmRecord]:
-    """Those of all nodes, oldest first. Raises VmError: the pool is absent."""
+    """Return every node's record of a VM from *pool*, oldest first. Raises VmError."""
     found = []
     for node, body in (await driver_for(pools, pool).read_records(id)).items():
         try:
             found.append(VmRecord.model_validate_json(body))
         except ValidationError:
-            log.warning("ignoring the damaged record of node %s in the pool %s", node, pool)
+            log.warning("ignoring the corrupt VM record of node %s in pool %s", node, pool)
     return sorted(found, key=lambda record: record.order)
 
 
@@ -56,21 +56,21 @@ class PoolRecords:
         return any(one.name == pool and one.shared for one in self._pools.all())
 
     def written(self) -> list[str]:
-        """The ids of the VMs that this node has a file for."""
+        """Return the ids of the VMs for which this node has written a file."""
         return list(self._written)
 
     def pool_of(self, id: str) -> str:
         return self._written[id].pool if id in self._written else ""
 
     def remembers(self, id: str, record: VmRecord) -> bool:
-        """Whether this data directory has written *record*, or a later one."""
+        """Return whether this data directory wrote *record*, or a later one."""
         return id in self._written and self._written[id].changed_at >= record.changed_at
 
     async def read(self, id: str, pool: str) -> list[VmRecord]:
         return await read_pool_records(self._pools, id, pool)
 
     async def write(self, id: str, pool: str, record: VmRecord) -> None:
-        """Raises VmError, DatabaseError."""
+        """Write this node's record of a VM to *pool*. Raises VmError, DatabaseError."""
         if id in self._written and record.changed_at <= self._written[id].changed_at:
             # The clock was set back.
             record = record.model_copy(update={"changed_at": self._written[id].changed_at + 0.001})

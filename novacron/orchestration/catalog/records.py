@@ -28,21 +28,21 @@ class VmRecord(SharedRecord):
     spec: dict[str, Any]
     """The stored VM. It is parsed only when needed, because every node holds every record."""
     images: list[dict[str, Any]] = Field(default_factory=list)
-    """Its kernel and initrd."""
+    """The VM's kernel and initrd."""
     obstacle: str = ""
-    """Why no other node can run it; empty: one can."""
+    """Why no other node can run the VM; empty if one can."""
     holder: str = ""
     """The id of the node that has its replica."""
     pool_ids: dict[str, str] = Field(default_factory=dict)
     pool_stamps: dict[str, str] = Field(default_factory=dict)
-    """Both tell the VM's shared pools from others of the same name."""
+    """Both distinguish the VM's shared pools from others with the same name."""
     abridged: bool = False
-    """Whether its snapshots are left out, because they exceed what the shared state stores."""
+    """Whether snapshots are omitted because they exceed the cluster state's size limit."""
     missing: bool = False
     """Whether its node has no record of it, as after its data directory was restored from a backup."""
 
     def vm(self) -> Vm:
-        """Raises VmUnavailableError."""
+        """Parse and return the stored VM. Raises VmUnavailableError."""
         try:
             return Vm.model_validate(self.spec)
         except ValidationError as exc:
@@ -65,13 +65,13 @@ class VmRecord(SharedRecord):
 
     @property
     def destination(self) -> tuple[str, str] | None:
-        """The id and name of the node that a migration was handing it over to."""
+        """The id and name of the node to which a migration was handing the VM over."""
         move = self.spec.get("move")
         return (move["node"], move["node_name"]) if move and move["state"] == "leaving" else None
 
     @property
     def order(self) -> tuple[int, float]:
-        """Greater for the newer of two records of one VM."""
+        """The sort key: greater for the newer of two records of one VM."""
         return self.generation, self.changed_at
 
     def says_the_same(self, other: VmRecord | None) -> bool:
@@ -79,7 +79,7 @@ class VmRecord(SharedRecord):
         return other is not None and all(getattr(self, f) == getattr(other, f) for f in fields)
 
     def for_shared_state(self) -> VmRecord:
-        """Without the secrets of a VM that no other node can run: every node reads the shared state."""
+        """Return the record to publish to all nodes, without secrets unless the VM can fail over."""
         record = self
         if self.obstacle:
             spec = self.spec | _PRIVATE
@@ -95,13 +95,15 @@ class VmRecord(SharedRecord):
 
 
 class Takeover(SharedRecord):
-    """Tells a node that returns that one of its VMs was recovered elsewhere. It outlives the VM, and that
-    node deletes it. The key is :func:`takeover_key`."""
+    """A notice to a returning node that one of its VMs was recovered elsewhere.
+
+    It outlives the VM, and that node deletes it. The key is :func:`takeover_key`.
+    """
 
     generation: int
-    """The VM's after the recovery."""
+    """The VM's generation after the recovery."""
     node_name: str
-    """Where it was recovered."""
+    """The node that recovered the VM."""
 
 
 VMS: Final = Collection("vms", VmRecord)

@@ -1,7 +1,7 @@
-"""Keeps the records of this node's VMs current, in the shared state and in shared pools.
+"""Keeps the records of this node's VMs current in the cluster state and in shared pools.
 
-The node's own database stays the truth about its VMs, so they need no quorum. A record of a later generation
-is never overwritten: the VM has gone to another node since.
+The node's own database is authoritative for its VMs, so they need no quorum. A record of a later
+generation is never overwritten: the VM has since moved to another node.
 """
 
 from __future__ import annotations
@@ -43,14 +43,11 @@ log = logging.getLogger("novacron.catalog")
 RETRY_SECONDS: Final = 5.0
 CONCURRENT_POOL_WRITES: Final = 4
 POOL_WRITE_SECONDS: Final = 15.0
-"""How long a task waits for the pool's record before it goes on without."""
+"""How long a task waits for the pool's record before it continues anyway."""
 
 
 class Catalog:
-    """
-    Args:
-      holder: Gives the id of the node that has the replica of a VM.
-    """
+    """Publishes this node's VM records. *holder* returns the id of a VM's replica node."""
 
     def __init__(
         self,
@@ -77,33 +74,33 @@ class Catalog:
         self._service: Service | None = None
         self.collections: Collections | None = None
         self.connected = trio.Event()
-        """Set once there are :attr:`collections`: never on a node that has not known another."""
+        """Set once :attr:`collections` exists; never on a node that has had no peer."""
         self._latest: dict[str, VmRecord] = {}
-        """What was last built for each VM, until its departure is dealt with."""
+        """The last record built for each VM, until its departure has been handled."""
         self._in_pool: dict[str, VmRecord] = {}
         self._pool_locks: defaultdict[str, trio.Lock] = defaultdict(trio.Lock)
         self._pool_errors: dict[str, str] = {}
         self._outdated: set[str] = set()
         self._update_wanted = trio.Event()
         self._pending: set[str] = set()
-        """The VMs whose pool has to be looked at, which must not delay the shared state."""
+        """VMs whose pool record needs reconciling, which must not delay the cluster state."""
         self._wanted = trio.Event()
         inventory.subscribe_volumes(self._volumes_changed)
 
     def view(self) -> Mapping[str, VmRecord]:
-        """All VMs of the cluster by id, as far as this node knows. Live, and may be stale."""
+        """Return the catalog records of all VMs by id: a live view that may be stale."""
         return {} if self.collections is None else self.collections.view(VMS)
 
     async def service(self) -> Service:
-        """Raises VmUnavailableError: this node has never known another."""
+        """Return the cluster state service. Raises VmUnavailableError on a standalone node."""
         if self.expects_state():
             with trio.move_on_after(RETRY_SECONDS):
                 await self.connected.wait()
         if self._service is None:
             raise VmUnavailableError(
                 "this node has no records of other nodes' VMs",
-                why="it is in no cluster",
-                remedy="`novacron cluster status` shows its state",
+                why="this node is not in a cluster",
+                remedy="check `novacron cluster status`",
             )
         return self._service
 
@@ -111,7 +108,7 @@ class Catalog:
         return self._state is not None and not self._state.is_standalone
 
     async def wait_synchronized(self) -> None:
-        """Return once the view has been current in this run of the node."""
+        """Wait until the catalog has been synchronised once since the node started."""
         await self.connected.wait()
         assert self.collections is not None
         await self.collections.synchronized.wait()
@@ -120,13 +117,12 @@ class Catalog:
         return self.collections is not None and self.collections.synchronized.is_set()
 
     def is_removed(self, node: str) -> bool:
-        """Whether the node with this id is gone for good by an operator's word. That another host has taken
-        its name does not prove that it is off."""
+        """Return whether an operator removed *node*. Reuse of its name does not prove it is off."""
         service = self._service
         return service is not None and node in service.network.members.removed_by_operator
 
     def name_of(self, node: str) -> str:
-        """Also of a removed node."""
+        """Return the name of the node with this id, even if it was removed."""
         if node == self._own.id:
             return self._own.name
         if known := next((one.name for one in self._peers.all() if one.id == node), ""):
@@ -134,11 +130,11 @@ class Catalog:
         return self._service.network.members.name_of(node) if self._service else node[:8]
 
     def describe(self, vm: Vm) -> VmRecord:
-        """The whole record of a VM of this node."""
+        """Build the full catalog record of a local VM."""
         images, holder = self._inventory.images, self._holder(vm.id)
         why = obstacle(vm, images, self._pools.all())
         if vm.replicate_seconds and not holder:
-            why = "no other node has a replica of it"
+            why = "no other node has a replica of the VM"
         shared = [one for one in self._pools.all() if one.shared and one.name in owned_pools(vm)]
         boot_images = [images[id] for id in (vm.kernel, vm.initrd) if id and id in images]
         return VmRecord(
@@ -159,7 +155,7 @@ class Catalog:
 
     async def run(self) -> None:
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(keep_running, "follow the changes of VMs", self._follow_events)
+            nursery.start_soon(keep_running, "track VM changes", self._follow_events)
             nursery.start_soon(keep_running, "save VM records in pools", self._work)
             nursery.start_soon(self._update_always)
             if self._state is None:
@@ -259,7 +255,7 @@ class Catalog:
                     nursery.start_soon(work_off, ids)
 
     async def _reconcile(self, id: str) -> bool:
-        """False: it has to be tried again."""
+        """Reconcile a VM's pool record with the inventory; return False if it must be retried."""
         try:
             if id in self._inventory.machines:
                 await self.save_in_pool(id)
@@ -283,13 +279,13 @@ class Catalog:
     # --- Shared pools ------------------------------------------------------------------------------
 
     async def _volumes_changed(self, id: str) -> None:
-        """The task waits, so that the pool's record names a volume before the guest writes to it."""
+        """Update the pool's record, so that it names a new volume before the guest writes to it."""
         with trio.move_on_after(POOL_WRITE_SECONDS, shield=True):
             if id in self._inventory.machines:
                 await self._reconcile(id)
 
     async def save_in_pool(self, id: str) -> None:
-        """Bring the VM's record in its shared pool up to date, if it has one. Raises VmError."""
+        """Update the VM's record in its shared pool, if it has one. Raises VmError."""
         vm = self._inventory.machines.get(id)
         if vm is None or not _is_publishable(vm) or not self.pool_records.is_shared(vm.pool):
             return
@@ -307,14 +303,14 @@ class Catalog:
                 self._in_pool[id] = record
 
     async def catch_up(self, id: str) -> None:
-        """Before a VM is used: its pool may have a newer record than a restored data directory."""
+        """Adopt the pool's record of a VM if it is newer, as after a restored data directory."""
         vm = self._inventory.machines.get(id)
         if vm is not None and id not in self._in_pool:
             async with self._pool_locks[id]:
                 await self._compare_with_pool(vm)
 
     async def _compare_with_pool(self, vm: Vm) -> bool:
-        """False: the VM has gone to another node."""
+        """Adopt a newer pool record of *vm*; return False if the VM has moved to another node."""
         found = await self.pool_records.read(vm.id, vm.pool)
         vm = self._inventory.machines.get(vm.id, vm)
         if vm.id in self._in_pool:
@@ -334,13 +330,13 @@ class Catalog:
                 await self._records.apply(self._inventory.to_record(later))
                 self._inventory.cache(later)
                 await self.pool_records.write(vm.id, vm.pool, self.describe(later))
-            log.warning("a VM continues from its newer record in the pool", extra={"vm": vm.name})
+            log.warning("VM restored from a newer record in its pool", extra={"vm": vm.name})
         return True
 
     # --- VMs that are not here ---------------------------------------------------------------------
 
     async def _release(self, id: str) -> None:
-        """Deal with the records of a VM that this node does not have. They go only if its disks have."""
+        """Update the records of a VM that left this node; delete them only if its disks are gone."""
         if any(record.id == id for record in self._inventory.unreadable):
             return
         known = self.view().get(id)
@@ -362,8 +358,8 @@ class Catalog:
         if newer is not None and newer.generation > record.generation:
             successor = newer.for_shared_state()
         elif record.destination and record.destination[0] != self._own.id:
-            # Until the destination publishes it, which an older release never does. That also drops
-            # the generation, so this record must not outrank the VM's next node.
+            # Stands in until the destination publishes, which an older release never does. That
+            # release also drops the generation, so this record must not outrank the next node's.
             node, name = record.destination
             moved = {"node": node, "node_name": name, "spec": record.spec | {"move": None}}
             successor = record.model_copy(update=moved | {"generation": 0}).for_shared_state()
@@ -377,7 +373,7 @@ class Catalog:
                 return old  # A recovery has brought it back.
             return old if successor and successor.says_the_same(old) else successor
 
-        # Also while the view lacks the record, whose publication may be under way.
+        # Even if the view lacks the record: its publication may be in flight.
         if departed is not None:
             self.collections.publish(VMS, id, change)
         else:
@@ -386,8 +382,10 @@ class Catalog:
     async def _look_in_pool(
         self, id: str, pool: str, *, handed_over: bool
     ) -> tuple[bool, VmRecord | None]:
-        """Whether the VM's disks are there, and the newest record if another node wrote it. Removes the
-        files that say nothing any more."""
+        """Return whether *pool* has the VM's disks, and the newest record if it is another node's.
+
+        Also removes obsolete record files.
+        """
         if all(one.name != pool for one in self._pools.all()):
             return True, None
         await self._pools.require_present([pool])
@@ -404,6 +402,6 @@ class Catalog:
 
 
 def _is_publishable(vm: Vm) -> bool:
-    """An arriving VM is still the source's. This release would drop fields of a later one's spec."""
+    """Return whether *vm* may be published: not while arriving, nor with a newer spec version."""
     arriving = vm.move is not None and vm.move.state == "arriving"
     return not arriving and vm.spec_version <= SPEC_VERSION

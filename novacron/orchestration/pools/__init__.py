@@ -1,1 +1,1 @@
-"""Storage pools as the node offers them: their state, who shares them, and `pool check`."""
+"""Storage pools at node level: their state, which nodes share them, and `pool check`."""

@@ -1,4 +1,4 @@
-"""What this node's records and the other nodes know about a pool that has not shown its identity yet."""
+"""Evidence from local records and peers about a pool whose identity is not yet known."""
 
 from __future__ import annotations
 
@@ -30,6 +30,7 @@ class NodeEvidence:
         self._peers = peers
 
     def recorded(self, pool: str) -> Mapping[str, str]:
+        """Return the paths that the records expect in *pool*, each with its owner."""
         found = {
             image_file(image): f"the image {image.name}"
             for image in self._inventory.images.values()
@@ -45,10 +46,11 @@ class NodeEvidence:
         return found
 
     async def identity_on_peers(self, pool: str) -> str:
+        """Return the identity that any connected peer has for *pool*, or an empty string."""
         identities: list[str] = []
 
         async def ask(node: str) -> None:
-            # A node that is down, or of an older release, is no evidence either way.
+            # A node that is down or runs an older release is no evidence either way.
             with contextlib.suppress(NovaCronError):
                 response = await POOL_IDENTITY.call(self._peers, node, IdentityRequest(pool=pool))
                 if response.id:

@@ -1,8 +1,8 @@
-"""Whether a shared pool is the storage that a lost node had, and not a copy of it.
+"""Verifies that a shared pool is the same storage that a lost node had, and not a copy.
 
-A lost node answers no probe. So nodes probe each other while they are up, and store the result. It holds for
-as long as the pool's stamp on both nodes is the same as it was then. Without such a result the two stamps must
-be equal, which tells a copy of the files from the original, but not a clone of the whole file system.
+A lost node cannot be probed, so nodes probe each other while they are up and store the result. It
+stays valid while the pool's stamp is unchanged on both nodes. Without a result the two stamps must
+be equal, which detects a copy of the files but not a clone of the whole file system.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from novacron.vm.storage.pools import Pool, Pools
 
 KIND: Final = "pool_proof"
 OPERATOR: Final = ""
-"""Stands for the node in the proof that `pool accept` stores, which holds for all nodes."""
+"""The node id in the proof that `pool accept` stores, which is valid for all nodes."""
 POLL_INTERVAL_SECONDS: Final = 2.0
 RENEW_SECONDS: Final = 300.0
 RETRY_SECONDS: Final = 15.0
@@ -47,28 +47,30 @@ class SharingProofs:
         self._peers = peers
 
     async def doubt(self, pool: Pool, node: str, node_stamp: str) -> str:
-        """Why *pool* may be a copy of what the node with this id had; empty if it is the same storage."""
+        """Return why *pool* may be only a copy of the storage of *node*, or an empty string."""
         own_stamp = self._pools.stamp(pool)
         proofs = {one.node: one for one in await self._load(pool) if one.own_stamp == own_stamp}
         if OPERATOR in proofs:
             return ""
         if (proof := proofs.get(node)) is not None and proof.node_stamp == node_stamp:
-            return "" if proof.shared else "a probe file of this node did not appear there"
-        return "" if own_stamp == node_stamp else "its identity file was written at another time"
+            return "" if proof.shared else "the other node did not see this node's probe file"
+        return (
+            "" if own_stamp == node_stamp else "the pool's identity file has a different timestamp"
+        )
 
     async def accept(self, pool: Pool) -> None:
-        """Take the operator's word for it, until a probe shows otherwise."""
+        """Record the operator's confirmation that *pool* is shared, until a probe disproves it."""
         if pool.shared:
             stamp = self._pools.stamp(pool)
             await self._save(_Proof(pool=pool.name, node=OPERATOR, shared=True, own_stamp=stamp))
 
     async def run(self, nodes: Callable[[], Collection[str]]) -> None:
-        """Keep the proofs for *nodes* up to date: the ids of those whose VMs this node may take over."""
+        """Periodically renew the proofs for *nodes*, whose VMs this node may take over."""
         due: dict[tuple[str, str], float] = {}
 
         async def renew(pool: Pool, node: str) -> None:
             delay_seconds = RETRY_SECONDS
-            # A node that is down, or of an older release, leaves the last proof as it is.
+            # If the node is down or runs an older release, the last proof stays.
             with contextlib.suppress(NovaCronError):
                 if await self.prove(pool, node):
                     delay_seconds = RENEW_SECONDS
@@ -85,10 +87,7 @@ class SharingProofs:
                 await trio.sleep(POLL_INTERVAL_SECONDS)
 
     async def prove(self, pool: Pool, node: str) -> bool:
-        """Probe whether the node with this id shares *pool*, and store the result.
-
-        Raises NovaCronError: it cannot be told now.
-        """
+        """Probe whether *node* shares *pool*, and store the result. Raises NovaCronError."""
         theirs = await POOL_IDENTITY.call(self._peers, node, IdentityRequest(pool=pool.name))
         if not theirs.stamp:
             return False

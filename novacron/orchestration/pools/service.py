@@ -53,14 +53,14 @@ class PoolService:
         return [await self._view(pool) for pool in self._pools.all()]
 
     async def accept(self, name: str) -> JsonObject:
-        """Take the pool's directory as it is now. Raises VmNotFoundError, PoolUnavailableError."""
+        """Accept the pool's current directory as its storage. Raises VmError."""
         pool = self._pools.get(name)
         await self._pools.accept(pool)
         await self._proofs.accept(pool)
         return await self._view(pool)
 
     async def check(self, name: str | None = None, *, repair: bool = False) -> JsonObject:
-        """Compare one pool, or all, with the records. Raises VmNotFoundError."""
+        """Compare the files in one pool, or all, with the records. Raises VmNotFoundError."""
         reported: list[tuple[Finding, bool]] = []
         for pool in [self._pools.get(name)] if name else self._pools.all():
             findings = left = await self._findings(pool)
@@ -103,7 +103,7 @@ class PoolService:
             if not (first := await self._scan(pool)):
                 return []
             found = await self._without_foreign(pool, first)
-            # A task may have begun and ended during the scan: only what shows twice counts.
+            # A task may have started and ended during the scan: only what both scans find counts.
             second = set(await self._scan(pool))
             await self._pools.require_present([pool.name])
         except PoolUnavailableError as exc:
@@ -126,7 +126,7 @@ class PoolService:
         ]
 
     def _claimed(self) -> str:
-        """A text with the ids of all VMs and images whose files may differ from their records for now."""
+        """Return text containing the ids of the VMs and images whose files are in flux."""
         tasks = [
             (task.holds, task.arguments, [step.arguments for step in task.undo])
             for task in self._tasks.unfinished()
@@ -139,7 +139,7 @@ class PoolService:
         return json.dumps([tasks, migrating, [one.id for one in self._inventory.unreadable]])
 
     async def _without_foreign(self, pool: Pool, findings: list[Finding]) -> list[Finding]:
-        """Drop what another node may own, and images that are some disk's backing file."""
+        """Drop findings about files that another node may own, or that are backing files."""
         if pool.shared:
             gone = {id for id in {one.owner for one in findings} if await self._may_have_left(id)}
             findings = [one for one in findings if one.owner not in gone]
@@ -160,7 +160,7 @@ class PoolService:
         return [one for one in findings if one not in foreign]
 
     async def _may_have_left(self, vm_id: str) -> bool:
-        """Then this node's record is outdated, and would make orphans of the VM's current overlays."""
+        """Return whether another node may own the VM, so that the local record may be stale."""
         try:
             await self._fence.confirm_owner(vm_id)
             self._fence.deadline(vm_id, vm_id)
@@ -169,7 +169,7 @@ class PoolService:
         return False
 
     async def may_be_shared(self, pool: Pool) -> bool:
-        """Also where vm.shared_pools omits the pool, or a node cannot tell."""
+        """Return whether another node may share *pool*, even if vm.shared_pools omits it."""
         if pool.shared or pool.name == LOCAL:
             return pool.shared
         for node in self._peers.all():

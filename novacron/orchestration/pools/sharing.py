@@ -1,7 +1,7 @@
-"""Whether two nodes have the same storage behind a pool.
+"""Detects whether two nodes have the same storage behind a pool.
 
-Neither the configuration nor the identity proves that: a copied directory has the same identity. So one node
-creates a file with a random name, and the other looks for it.
+Neither the configuration nor the identity proves that, since a copied directory has the same
+identity. So one node creates a file with a random name, and the other looks for it.
 """
 
 from __future__ import annotations
@@ -53,11 +53,10 @@ class PoolSharing:
         POOL_PROBE.serve(peers, self._serve_probe)
 
     async def probe(self, node: str, pool: str) -> tuple[str, ...]:
-        """The names under which the node with this id has the very storage of *pool*, whatever either
-        configuration says. Empty: it has none, or another directory or a copy under that name.
+        """Return the pools of *node* that are the same storage as *pool*, using a probe file.
 
         Raises:
-          PoolUnavailableError: the pool is absent here, or the pool of that name is absent there.
+          PoolUnavailableError: the pool is unavailable on either node.
           UnknownRequestError: the node runs a release without probes.
           NetworkError: the node does not respond.
         """
@@ -87,7 +86,7 @@ class PoolSharing:
         async with trio.open_nursery() as nursery:
             for pool in self._pools.all():
                 nursery.start_soon(search, pool)
-        # After the search: the first look at a pool clears its incoming/, which may take the probe along.
+        # After the search: a pool's first check clears incoming/, which may delete the probe.
         await self._pools.require_present(
             {pool.name for pool in self._pools.all()} & {request.pool}
         )
