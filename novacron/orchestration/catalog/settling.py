@@ -1,7 +1,7 @@
-"""Fits a VM's record to its volumes, when the node that had the VM cannot roll back its last task.
+"""Matches a VM's record to its volumes when its former node cannot roll back its last task.
 
-Nothing is written or deleted here. Tasks record a volume before the guest writes to it, so the volumes are
-further than the record only after a resize, or where the record could not be saved.
+Nothing is written or deleted here. Tasks record a volume before the guest writes to it, so the
+volumes are ahead of the record only after a resize, or if the record could not be saved.
 """
 
 from __future__ import annotations
@@ -22,9 +22,9 @@ Tree = dict[str, str]
 
 
 async def settle(pools: Pools, vm: Vm) -> tuple[Vm, list[str]]:
-    """*vm* as its volumes are, and a sentence for each difference.
+    """Return *vm* updated to match its volumes, and a note for each difference.
 
-    Raises VmError: a pool is absent, or it is not clear which volume holds a disk.
+    Raises VmError: a pool is unavailable, or it is unclear which volume holds a disk.
     """
     await pools.require_present(owned_pools(vm))
     trees = {pool: await driver_for(pools, pool).list_volumes(vm.id) for pool in owned_pools(vm)}
@@ -34,9 +34,9 @@ async def settle(pools: Pools, vm: Vm) -> tuple[Vm, list[str]]:
             file = _top_volume(vm, disk, trees[disk.pool], named)
             size_bytes = (await driver_for(pools, disk.pool).info(file)).size_bytes
             if file != disk.file:
-                notes.append(f"its disk {disk.name} continues on the newer overlay {file}")
+                notes.append(f"disk {disk.name} continues on the newer overlay {file}")
             if size_bytes > disk.size_bytes:
-                notes.append(f"its disk {disk.name} had been resized to {readable(size_bytes)}")
+                notes.append(f"disk {disk.name} had been resized to {readable(size_bytes)}")
             size_bytes = max(size_bytes, disk.size_bytes)
             disk = disk.model_copy(update={"file": file, "size_bytes": size_bytes})
         disks.append(disk)
@@ -44,13 +44,13 @@ async def settle(pools: Pools, vm: Vm) -> tuple[Vm, list[str]]:
     for snapshot in vm.snapshots:
         alone = volumes_of(vm.model_copy(update={"snapshots": (snapshot,)}))
         if gone := sorted(one.name for one in alone if one.name not in trees[one.pool]):
-            notes.append(f"its snapshot {snapshot.name} is lost, because {gone[0]} is missing")
-        # No export reads a temporary one any more, and it would keep overlays from being merged.
+            notes.append(f"snapshot {snapshot.name} is lost, because {gone[0]} is missing")
+        # No export reads a temporary snapshot any more, and it would block overlay merges.
         if gone or snapshot.temporary:
             vm = without_snapshot(vm, snapshot.id)
     named |= volumes_of(vm)
     notes += [
-        f"no disk uses {name} in the pool {pool}; see `novacron pool check`"
+        f"no disk uses {name} in pool {pool}; see `novacron pool check`"
         for pool, tree in sorted(trees.items())
         for name in _leaves(tree)
         if Volume(pool, name) not in named
@@ -63,8 +63,7 @@ def _leaves(tree: Tree) -> list[str]:
 
 
 def _top_volume(vm: Vm, disk: Disk, tree: Tree, named: set[Volume]) -> str:
-    """The volume with the guest's last writes. An overlay also shows all that was written below it, so
-    taking an unused one loses nothing."""
+    """Return the volume with the guest's latest writes; an unused overlay is a safe choice."""
     unknown = [name for name in _leaves(tree) if Volume(disk.pool, name) not in named]
     if disk.file in tree:
         tops = [name for name in unknown if disk.file in _chain(tree, name)] or [disk.file]
@@ -73,13 +72,13 @@ def _top_volume(vm: Vm, disk: Disk, tree: Tree, named: set[Volume]) -> str:
     if len(tops) == 1:
         return tops[0]
     raise VmUnavailableError(
-        f"cannot tell which volume holds the disk {disk.name} of {vm.name}",
-        why=f"it may be any of {', '.join(tops)} in the pool {disk.pool}"
+        f"cannot determine which volume holds disk {disk.name} of {vm.name}",
+        why=f"the candidates are {', '.join(tops)} in pool {disk.pool}"
         if tops
-        else f"the pool {disk.pool} lacks {disk.file}",
+        else f"{disk.file} is missing from pool {disk.pool}",
         remedy="move the files that are not needed out of the pool"
         if tops
-        else f"copy it back from a backup, or give the VM up: novacron vm recover {vm.name} --forget",
+        else f"restore the file from a backup, or abandon the VM: novacron vm recover {vm.name} --forget",
     )
 
 

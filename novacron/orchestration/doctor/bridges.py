@@ -1,4 +1,4 @@
-"""Whether a VM can be connected to a bridge of ``vm.bridges``."""
+"""Checks that VMs can be attached to the bridges in ``vm.bridges``."""
 
 from __future__ import annotations
 
@@ -31,12 +31,12 @@ async def check_network_service(service: NetworkService) -> Finding:
     try:
         status = await service.ping()
     except VmError as exc:
-        return from_error("network_service.unusable", exc, "restart it", restart)
+        return from_error("network_service.unusable", exc, "restart the network service", restart)
     if status.version != __version__:
         return warning(
             "network_service.outdated",
-            f"the network service runs NovaCron {status.version}, and the node {__version__}",
-            "restart it; VMs keep running",
+            f"the network service runs NovaCron {status.version}, but the node runs {__version__}",
+            "restart the network service; VMs keep running",
             restart,
         )
     return ok(f"allows {', '.join(status.bridges) or 'no bridge'}")
@@ -50,8 +50,7 @@ async def check_bridge(bridges: Bridges, name: str) -> Finding:
         return failed(
             "bridge.missing",
             f"this host has no bridge {name}",
-            "add it to the host's network configuration (this command lasts until a reboot), or "
-            "remove it from vm.bridges",
+            "add the bridge to the host's network configuration (this command lasts until a reboot), or remove it from vm.bridges",
             f"ip link add {quoted} type bridge && ip link set {quoted} up",
         )
     try:
@@ -68,7 +67,7 @@ async def check_bridge(bridges: Bridges, name: str) -> Finding:
         return failed(
             "bridge.down",
             f"{name} is down, so its VMs have no network",
-            "bring it up",
+            "bring the bridge up",
             f"ip link set {quoted} up",
         )
     return ok("is up, and a tap device could be attached")

@@ -1,4 +1,4 @@
-"""Whether etcd can run under the node's unit, and whether the cluster has its quorum."""
+"""Checks that etcd can run under the node's unit, and that the cluster has a quorum."""
 
 from __future__ import annotations
 
@@ -25,9 +25,9 @@ _STATUS: Final = "novacron cluster status"
 
 
 async def installed_version() -> str | None:
-    """Execute etcd as the node does to start it. None: it is not installed.
+    """Run etcd as the node would and return its version, or None if it is not installed.
 
-    Raises OSError: it cannot be executed; the text is what it printed.
+    Raises OSError, with etcd's output, if it cannot be executed.
     """
     program = shutil.which("etcd")
     if program is None:
@@ -43,9 +43,9 @@ async def installed_version() -> str | None:
 
 
 async def check_etcd(*, in_cluster: bool, external: bool) -> Finding:
-    """*external*: ``dwcp.ass.endpoints`` names an etcd that the nodes do not run."""
+    """Check that etcd can run here, unless ``dwcp.ass.endpoints`` names an *external* one."""
     if external:
-        return skipped("etcd.external", "not needed here: dwcp.ass.endpoints names another")
+        return skipped("etcd.external", "not needed: dwcp.ass.endpoints names an external etcd")
     finding = await _check_program()
     if in_cluster or finding.status == "ok":
         return finding
@@ -62,8 +62,7 @@ async def _check_program() -> Finding:
         return failed(
             "etcd.broken",
             summary,
-            "if `etcd --version` works in a shell, remove the drop-in that restricts the node; "
-            "else reinstall it",
+            "if `etcd --version` works in a shell, remove the drop-in that restricts the node; otherwise reinstall etcd",
             "systemctl cat novacron.service",
             f"apt install --reinstall {PACKAGE}",
         )
@@ -71,14 +70,14 @@ async def _check_program() -> Finding:
         return warning(
             "etcd.missing",
             "etcd is not installed, so this node cannot vote; fail-over needs three voters",
-            "install it; its own service can stay off",
+            "install etcd; its own service can stay disabled",
             f"apt install {PACKAGE} && systemctl disable --now etcd",
         )
     return unsupported(ETCD, version) or ok(f"{version}, and the node can execute it")
 
 
 def judge_quorum(cluster: JsonObject, node_id: str, etcd_log: Path | None) -> Finding:
-    """*cluster* is the response of the operation ``cluster.read``. An external etcd has no log here."""
+    """Check the quorum, given a ``cluster.read`` response. An external etcd has no log here."""
     voters = [one for one in cluster["voters"] if one["role"] == "voter"]
     down = [one for one in voters if one["state"] in ("down", "does not answer")]
     count = f"{len(voters) - len(down)} of {len(voters)} voters are up"
@@ -87,7 +86,7 @@ def judge_quorum(cluster: JsonObject, node_id: str, etcd_log: Path | None) -> Fi
         return failed(
             "quorum.own_etcd_down",
             f"this node's etcd is not running; {count}",
-            "see why it ended; the node keeps restarting it",
+            "check why etcd exited; the node keeps restarting it",
             f"tail {etcd_log}",
             "novacron logs --component state -n 10",
         )
@@ -95,7 +94,7 @@ def judge_quorum(cluster: JsonObject, node_id: str, etcd_log: Path | None) -> Fi
         return failed(
             "quorum.lost",
             f"no quorum, so no fail-over: {count if voters else cluster['why']}",
-            f"bring back {names}; only if they are lost for good, use `novacron cluster recover`"
+            f"bring back {names}; use `novacron cluster recover` only if they are permanently lost"
             if down
             else "check that the nodes reach each other, also on etcd's port (dwcp.ass.port)",
             _STATUS,
@@ -116,7 +115,7 @@ def judge_quorum(cluster: JsonObject, node_id: str, etcd_log: Path | None) -> Fi
             f"only {' and '.join(one['name'] for one in voters)} can vote; "
             "fail-over needs three voters",
             "; ".join(obstacles[:3])
-            or "have three nodes with etcd; they become voters by themselves",
+            or "run three nodes with etcd installed; they become voters automatically",
             _STATUS,
         )
-    return ok(f"{count}, {cluster['leader']} leads")
+    return ok(f"{count}, {cluster['leader']} is the leader")

@@ -1,4 +1,4 @@
-"""What a check found, and the report of all checks. The command line uses it without a node."""
+"""Results of the doctor's checks, and their report. The CLI also uses this without a node."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ NETWORK_UNIT: Final = "novacron-network.service"
 class Finding(Record):
     status: Status
     code: str
-    """Stable, for scripts and tests: ``kvm.absent``. Empty where all is well."""
+    """Stable, for scripts and tests: ``kvm.absent``. Empty if the check passed."""
     summary: str
     remedy: str = ""
     commands: Sequence[str] = ()
@@ -32,22 +32,22 @@ def ok(summary: str) -> Finding:
 
 
 def skipped(code: str, summary: str) -> Finding:
-    """The check does not apply to this host, or depends on one that failed."""
+    """Build the finding for a check that does not apply, or depends on one that failed."""
     return Finding("skipped", code, summary)
 
 
 def warning(code: str, summary: str, remedy: str, *commands: str) -> Finding:
-    """VMs run, but slower or less safely than they could."""
+    """Build the finding for a problem that makes VMs slower or less safe."""
     return Finding("warning", code, summary, remedy, commands)
 
 
 def failed(code: str, summary: str, remedy: str, *commands: str) -> Finding:
-    """Something that this host is configured to do does not work."""
+    """Build the finding for a configured feature that does not work."""
     return Finding("failed", code, summary, remedy, commands)
 
 
 def from_error(code: str, error: NovaCronError, remedy: str, *commands: str) -> Finding:
-    """A failure in the words of *error*. *remedy* and *commands* stand in where it has no remedy."""
+    """Build a failed finding from *error*, using *remedy* and *commands* if it has no remedy."""
     summary = f"{error.what}: {error.why}" if error.why else error.what
     if error.key:
         summary += f" [{error.key}]"
@@ -57,7 +57,7 @@ def from_error(code: str, error: NovaCronError, remedy: str, *commands: str) -> 
 
 
 def drop_in(unit: str, name: str, setting: str) -> tuple[str, ...]:
-    """The commands that add *setting* to *unit* and put it into effect."""
+    """Return the commands that add *setting* to a systemd *unit* and apply it."""
     directory = f"/etc/systemd/system/{unit}.d"
     file = shlex.quote(f"{directory}/{name}.conf")
     return (
@@ -68,7 +68,7 @@ def drop_in(unit: str, name: str, setting: str) -> tuple[str, ...]:
 
 
 def report(node: str, findings: Sequence[tuple[str, Finding]]) -> dict[str, Any]:
-    """The response of the operation ``node.doctor``, from each check's name and finding."""
+    """Build the ``node.doctor`` response from each check's name and finding."""
     statuses = {finding.status for _, finding in findings}
     return {
         "node": node,

@@ -1,4 +1,4 @@
-"""Where the copies of each image are, and which image a reference means."""
+"""The image catalog: locates the copies of each image and resolves image references."""
 
 from __future__ import annotations
 
@@ -36,26 +36,26 @@ COMMIT_ATTEMPTS: Final = 50
 """All nodes that mount a pool change the record of a new image at once, and one wins each round."""
 
 Listed = Mapping[Node, Sequence[Image]]
-"""The images that nodes say they have."""
+"""The images that each node reports."""
 
 
 class Copy(Record):
-    """An image as one node has it."""
+    """One node's copy of an image."""
 
     image: Image
-    """With its name in the cluster, which a node's record may lack because of a duplicate."""
+    """Has the cluster-wide name; a node's own record may differ because of a duplicate."""
     node: Node
     importer: str
     shared: bool
 
 
 class ImageCatalog:
-    """Reads from this node's copy of the shared state, so it answers without a quorum.
+    """The cluster's images, read from the local replica of the state, so it needs no quorum.
 
     Attributes:
-      collections: None until the state runs, which it never does on a node that knows no other.
+      collections: None until the cluster state is running; always None on a standalone node.
       arriving: The images that are about to be stored here, by id.
-      held_until: When each image that a deletion holds may be used again, by id, on Trio's clock.
+      held_until: By image id, when a deletion's hold expires, on Trio's clock.
     """
 
     def __init__(self, inventory: Inventory, pools: Pools, peers: Peers) -> None:
@@ -76,7 +76,7 @@ class ImageCatalog:
         self._neighbours, self.own = neighbours, neighbours.own
 
     async def connect(self, state: State) -> Collections:
-        """Return once something else has started the state."""
+        """Wait until the cluster state has started, and return its collections."""
         self._state = state
         self.collections = (await state.wait_started()).collections
         self._connected.set()
@@ -84,12 +84,12 @@ class ImageCatalog:
 
     @property
     def is_connecting(self) -> bool:
-        """Whether this node is in a cluster whose state does not run here yet."""
+        """Whether this node is in a cluster, but the cluster state is not running here yet."""
         state = self._state
         return state is not None and self.collections is None and not state.is_standalone
 
     async def connected(self) -> Collections | None:
-        """:attr:`collections`, after a short wait if the state is just starting."""
+        """Return :attr:`collections`, waiting briefly if the cluster state is starting."""
         if self.is_connecting:
             with trio.move_on_after(STATE_TIMEOUT_SECONDS):
                 await self._connected.wait()
@@ -99,7 +99,7 @@ class ImageCatalog:
         return {} if self.collections is None else self.collections.view(collection)
 
     def outdate(self, *hashes: str) -> None:
-        """Have the reconciler compare these contents with this node's records."""
+        """Queue the images with these checksums for reconciliation."""
         if self.collections is not None:
             self._outdated.update(hashes)
             self._outdated_added.set()
@@ -108,7 +108,7 @@ class ImageCatalog:
         self.outdate(*self.view(IMAGES), *(one.sha256 for one in self._inventory.images.values()))
 
     async def take_outdated(self) -> set[str]:
-        """Wait for a call of :meth:`outdate`."""
+        """Wait for outdated images, then return their checksums and clear the queue."""
         await self._outdated_added.wait()
         hashes, self._outdated, self._outdated_added = self._outdated, set(), trio.Event()
         return hashes
@@ -116,14 +116,14 @@ class ImageCatalog:
     # --- Nodes and pools -------------------------------------------------------------------------
 
     def members(self) -> set[str]:
-        """The ids of the nodes that were not removed, whether up or down."""
+        """Return the ids of all cluster members, whether up or down."""
         return {self.own.id, *(node.id for node in self._peers.all())}
 
     def publishes(self, node_id: str) -> bool:
         return node_id in self.view(POOLS)
 
     def mounters(self, pool_id: str) -> dict[str, str]:
-        """The names of the members that have the pool with this identity, by id."""
+        """Return the names, by id, of the members that mount the pool with this identity."""
         members = self.members()
         return {
             id: record.node_name
@@ -132,14 +132,14 @@ class ImageCatalog:
         }
 
     def shared_pool(self, pool_id: str) -> Pool | None:
-        """The shared pool with this identity, under whatever name this node has it."""
+        """Return the local shared pool with this identity, whatever its name."""
         for pool in self._pools.all():
             if pool_id and pool.shared and self._pools.status(pool).id == pool_id:
                 return pool
         return None
 
     def pool_id(self, image: Image) -> str:
-        """The identity of the pool of a local *image* if that is shared."""
+        """Return the identity of the pool of a local *image*, or empty if it is not shared."""
         pool = self._shared_by_name(image.pool)
         return self._pools.status(pool).id if pool else ""
 
@@ -159,7 +159,7 @@ class ImageCatalog:
         return self._neighbours.known() if self._neighbours else ()
 
     async def ask_hosts(self) -> Listed:
-        """The images of the nodes that answer, including those that they have not published yet."""
+        """Query the reachable nodes for their images, including those not yet published."""
         if self._neighbours is None:
             return {}
         return _reported(one for one in await self._neighbours.look() if one.state == "answers")
@@ -171,12 +171,10 @@ class ImageCatalog:
         contents: Mapping[str, ImageContent] | None = None,
         importing: bool = False,
     ) -> list[Copy]:
-        """All copies that are not being deleted, this node's first.
+        """Return all image copies that are not being deleted, this node's first.
 
-        Args:
-          listed: Counts instead of what these nodes have published.
-          contents: Counts instead of the local copy of the collection.
-          importing: Also those that are not stored yet.
+        *listed* overrides what those nodes have published, and *contents* the local replica of the
+        collection. *importing* includes copies that are not stored yet.
         """
         contents = self.view(IMAGES) if contents is None else contents
         local = [*self._inventory.images.values(), *(self.arriving.values() if importing else ())]
@@ -208,12 +206,12 @@ class ImageCatalog:
     # --- Changes ---------------------------------------------------------------------------------
 
     async def read(self, sha256: str) -> ImageContent:
-        """The current record. Raises StateError."""
+        """Read the current record of an image from the cluster state. Raises StateError."""
         content, _ = await self._required().read(IMAGES, sha256, within=STATE_TIMEOUT_SECONDS)
         return content or ImageContent()
 
     async def change(self, sha256: str, change: FilesChange) -> ImageContent:
-        """Change the files of a content atomically, and free the names that it loses. Raises StateError."""
+        """Atomically edit an image's file records and release unused names. Raises StateError."""
         collections = self._required()
         for _ in range(COMMIT_ATTEMPTS):
             stored, revision = await collections.read(IMAGES, sha256, within=STATE_TIMEOUT_SECONDS)
@@ -237,27 +235,29 @@ class ImageCatalog:
         raise contended()
 
     def new_file(self, image: Image) -> ImageFile:
-        """The record of a local *image*."""
+        """Build the cluster's file record for a local *image*."""
         nodes = {self.own.id: self.own.name}
         pool_id = self.pool_id(image)
         return ImageFile(image=image, importer=self.own.name, nodes=nodes, pool_id=pool_id)
 
     def _required(self) -> Collections:
         if self.collections is None:
-            raise StateAwayError("cannot reach the cluster's images", why="the node is starting")
+            raise StateAwayError(
+                "cannot access the cluster's image catalog", why="the node is starting"
+            )
         return self.collections
 
 
 def contended() -> StateAwayError:
     return StateAwayError(
         "cannot change the cluster's record of an image",
-        why="other nodes keep changing it",
+        why="too many concurrent changes by other nodes",
         remedy="try again",
     )
 
 
 def _reported(neighbours: Iterable[Neighbour]) -> dict[Node, Sequence[Image]]:
-    """A host's report has enough to name and fetch an image, but not its pool, file or format."""
+    """Return the images in the host reports, which lack pool, file and format."""
     return {
         one.node: [
             Image.model_construct(
@@ -271,9 +271,9 @@ def _reported(neighbours: Iterable[Neighbour]) -> dict[Node, Sequence[Image]]:
 
 
 def resolve(reference: str, copies: Sequence[Copy]) -> list[Copy]:
-    """The copies that a hash, name, id or ``NAME@NODE`` means. They have one content.
+    """Return the copies of the image identified by a checksum, name, id or ``NAME@NODE``.
 
-    Raises VmNotFoundError, VmInvalidError: it means no content, or several.
+    Raises VmNotFoundError, VmInvalidError: no image matches, or several with different content.
     """
     wanted, at, node = reference.lower().partition("@")
     found = [copy for copy in copies if copy.image.sha256 == wanted] or [
@@ -291,14 +291,14 @@ def resolve(reference: str, copies: Sequence[Copy]) -> list[Copy]:
     if len({copy.image.sha256 for copy in found}) > 1:
         raise VmInvalidError(
             f"the image name {reference} is ambiguous",
-            why="nodes have different contents under it",
+            why="nodes have different images with that name",
             remedy=f"use one of: {choices}",
         )
     return found
 
 
 def _on_node(node: str, copies: Sequence[Copy]) -> list[Copy]:
-    """A node also has the duplicates in its shared pools, so what it imported itself comes first."""
+    """Return the copies on *node*, preferring those it imported over shared-pool duplicates."""
     there = [
         copy
         for copy in copies
@@ -310,7 +310,7 @@ def _on_node(node: str, copies: Sequence[Copy]) -> list[Copy]:
 
 
 def grouped(copies: Iterable[Copy]) -> list[list[Copy]]:
-    """The copies of each image of the cluster: those with the same name, content and kind."""
+    """Group copies that have the same name, content and kind."""
     groups: dict[tuple[str, str, str], list[Copy]] = {}
     for copy in copies:
         key = (copy.image.name.lower(), copy.image.sha256, copy.image.kind)
@@ -319,7 +319,7 @@ def grouped(copies: Iterable[Copy]) -> list[list[Copy]]:
 
 
 def qualified(group: Sequence[Copy], copies: Sequence[Copy]) -> str:
-    """The reference that means the image *group* and no other content among *copies*."""
+    """Return a reference that identifies the image *group* unambiguously among *copies*."""
     image = group[0].image
     rivals = {
         copy.importer

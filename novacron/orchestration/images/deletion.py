@@ -1,7 +1,8 @@
-"""Deletes an image in the whole cluster, unless some node uses it.
+"""Deletes an image throughout the cluster, unless some node uses it.
 
-First every node that answers names its uses and, if it has none, holds the image: it creates no VM from it.
-Then the files are marked in the shared state, and the nodes release them (:mod:`.reconciler`).
+First every reachable node reports its uses and, if it has none, holds the image so that no VM is
+created from it. Then the files are marked in the cluster state, and the nodes release them
+(:mod:`.reconciler`).
 """
 
 from __future__ import annotations
@@ -32,21 +33,20 @@ from novacron.vm.spec import Image
 from novacron.vm.storage.pools import Pools
 
 HOLD_SECONDS: Final = 60.0
-"""A hold ends by itself, since the deleting node may fail."""
+"""A hold expires, because the deleting node may fail."""
 ANSWER_TIMEOUT_SECONDS: Final = 8.0
 ABSENT_TIMEOUT_SECONDS: Final = 0.5
-"""For a node without a session."""
 
 
 class ImagesRequest(PeerMessage):
     images: tuple[Image, ...]
-    """Files of one content."""
+    """Files with the same content."""
 
 
 class UsersResponse(PeerMessage):
     users: tuple[str, ...] = ()
     backing_users: tuple[str, ...] = ()
-    """Found by the backing files in a shared pool, whichever node has them."""
+    """VMs on any node that use the image as a backing file in a shared pool."""
 
 
 HOLD: Final = PeerCall("image.hold", ImagesRequest, UsersResponse)
@@ -77,12 +77,12 @@ class ImageDeletion:
         RELEASE.serve(peers, self._release)
 
     async def delete_here(self, reference: str, principal: Principal) -> JsonObject:
-        """Delete this node's copy. One in a shared pool is also that of the other nodes."""
+        """Delete this node's copy of an image; in a shared pool, that deletes it for all nodes."""
         image = self._inventory.image(reference)
         file = self._catalog.file(image)
         shared = self._pools.get(image.pool).shared or (file is not None and bool(file.pool_id))
         await self._catalog.connected()
-        # While the state is starting, other nodes may be using a shared file all the same.
+        # Even while the cluster state is starting, other nodes may be using a shared file.
         alone = not (self._catalog.is_connecting and self._peers.all())
         if not shared or (self._catalog.collections is None and alone):
             return await self._local.delete(image.id)
@@ -92,7 +92,7 @@ class ImageDeletion:
         return {"deleted": image.id}
 
     async def delete_everywhere(self, reference: str, principal: Principal) -> JsonObject:
-        """Raises NovaCronError: it is unknown or in use, or there is no quorum."""
+        """Delete an image on all nodes. Raises NovaCronError: unknown, in use, or no quorum."""
         found = await self._survey.ask(principal)
         copies = self._survey.group(reference, found)
         only_here = all(copy.node == self._catalog.own and not copy.shared for copy in copies)
@@ -115,9 +115,9 @@ class ImageDeletion:
             await self._catalog.read(image.sha256)
         except StateError as exc:
             raise StateAwayError(
-                f"cannot delete the image {image.name} in the cluster",
-                why=f"that needs a quorum: {exc}",
-                remedy="try again later; with --node NODE, a node deletes its copy outside shared pools",
+                f"cannot delete image {image.name} from the cluster",
+                why=f"a cluster-wide deletion needs a quorum: {exc}",
+                remedy="retry later, or use --node NODE to delete one node's copy outside shared pools",
             ) from exc
         request = ImagesRequest(images=tuple({one.image.id: one.image for one in copies}.values()))
         nodes = [own, *self._peers.all()]
@@ -158,7 +158,7 @@ class ImageDeletion:
         nodes: Sequence[Node],
         request: ImagesRequest,
     ) -> dict[Node, UsersResponse]:
-        """The responses of those that give one."""
+        """Call all *nodes* concurrently, and return the responses of those that respond."""
         responses: dict[Node, UsersResponse] = {}
         seen = self._peers.sees()
 
@@ -182,14 +182,14 @@ class ImageDeletion:
     async def _users_on_older(
         self, node: Node, copies: Sequence[Copy], found: Found, principal: Principal
     ) -> list[User]:
-        """After a fail-over, such a node has a VM with a shared ISO but no record of the image."""
+        """Return the VMs that use a shared image on an older node, which may not have its record."""
         shared = {copy.image.id for copy in copies if copy.shared}
         if not shared and all(copy.node != node for copy in copies):
             return []
         if node.id not in found.answered:
             raise VmUnavailableError(
-                f"cannot delete the image {copies[0].image.name}",
-                why=f"{node.name} does not answer, and has not published which images it uses",
+                f"cannot delete image {copies[0].image.name}",
+                why=f"{node.name} is unreachable, and has not published which images it uses",
                 remedy=f"start that node, or remove it: novacron node remove {node.name}",
             )
         users = []

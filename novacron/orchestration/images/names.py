@@ -1,7 +1,7 @@
-"""Gives a new image a name that means no other content in the cluster.
+"""Gives a new image a name that no different image in the cluster has.
 
-Without a quorum, a name is checked against the last known state and the nodes that answer. Duplicates that
-arise so, or come from an older release, stay reachable as ``NAME@NODE``.
+Without a quorum, a name is checked against the last known state and the reachable nodes. The
+resulting duplicates, and those from older releases, remain addressable as ``NAME@NODE``.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ class ClusterImageNames:
         return None
 
     async def _stays(self, image: Image) -> bool:
-        """Whether it is certain that *image* is not being deleted, which this node may not have heard yet."""
+        """Return whether the cluster state confirms that *image* is not being deleted."""
         try:
             file = (await self._catalog.read(image.sha256)).files.get(image.id)
         except StateError:
@@ -97,7 +97,7 @@ class ClusterImageNames:
             self._catalog.outdate(image.sha256)
 
     def _local_conflict(self, image: Image) -> VmConflictError | None:
-        """A node's records have each name once."""
+        """Return an error if another local image has the name of *image*."""
         for known in (*self._inventory.images.values(), *self._catalog.arriving.values()):
             if known.name.lower() == image.name.lower() and known.id != image.id:
                 return _taken_here(known)
@@ -106,12 +106,12 @@ class ClusterImageNames:
     async def _claim(
         self, collections: Collections | None, image: Image, listed: Listed
     ) -> tuple[Sequence[Copy], Collections | None]:
-        """The copies that keep *image* from its name, and *collections* unless they have no quorum."""
+        """Claim the image's name; return conflicting copies, and *collections* if it has a quorum."""
         if collections is not None:
             try:
                 return await self._commit_claim(collections, image, listed), collections
             except StateError as exc:
-                log.warning("the image name %s is not reserved in the cluster: %s", image.name, exc)
+                log.warning("cannot reserve the image name %s in the cluster: %s", image.name, exc)
         return _rivals(image, self._catalog.copies(listed, importing=True)), None
 
     async def _commit_claim(
@@ -128,8 +128,8 @@ class ClusterImageNames:
             hashes |= {claim.sha256} if claim else set()
             current = {one: await self._catalog.read(one) for one in hashes - {image.sha256}}
             if current:
-                # After the records: an import that has ended since the nodes were asked is "ready" in
-                # them, and would count as deleted because its node did not list it.
+                # Query after reading the records: an import that finished since the last query is
+                # "ready" there, and would count as deleted because its node did not list it.
                 listed = await self._catalog.ask_hosts()
             contents = ChainMap({image.sha256: content}, current, dict(view))
             copies = self._catalog.copies(listed, contents=contents, importing=True)
@@ -150,7 +150,7 @@ class ClusterImageNames:
 
 
 def _rivals(image: Image, copies: Sequence[Copy]) -> Sequence[Copy]:
-    """One more copy of a content that has the name already adds no meaning to it."""
+    """Return the copies that have the name of *image*, unless one has the same content."""
     named = [
         copy
         for copy in copies
@@ -161,15 +161,15 @@ def _rivals(image: Image, copies: Sequence[Copy]) -> Sequence[Copy]:
 
 def _taken_here(image: Image) -> VmConflictError:
     return VmConflictError(
-        f"there is an image {image.name} already",
-        remedy=f"give another name with --name; `novacron image show {image.name}` shows that one",
+        f"image {image.name} already exists",
+        remedy=f"choose another name with --name; `novacron image show {image.name}` shows the existing image",
     )
 
 
 def _taken_elsewhere(rivals: Sequence[Copy]) -> VmConflictError:
     name, nodes = rivals[0].image.name, ", ".join(sorted({copy.node.name for copy in rivals}))
     return VmConflictError(
-        f"there is an image {name} already",
-        why=f"it has another content, on {nodes}",
-        remedy=f"give another name with --name, or delete that one: novacron image delete {name}",
+        f"image {name} already exists",
+        why=f"an image with that name but different content is on {nodes}",
+        remedy=f"choose another name with --name, or delete the existing image: novacron image delete {name}",
     )

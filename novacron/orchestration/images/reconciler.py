@@ -1,8 +1,8 @@
-"""Keeps this node's images and the cluster's records of them in agreement.
+"""Reconciles this node's images with the cluster's records of them.
 
-A deletion only marks a file. Each node that has it checks its own uses once more, and releases it; the last
-to release a file of a shared pool removes it. A node that finds a use cancels the deletion. So a VM never
-loses its image, even one that was created on a node without a quorum.
+A deletion only marks a file. Each node that has it rechecks its own uses and releases it; the last
+to release a file in a shared pool removes it. A node that finds a use cancels the deletion, so no
+VM loses its image, even one created without a quorum.
 """
 
 from __future__ import annotations
@@ -79,16 +79,16 @@ class ImageReconciler:
             collections.unsubscribe(catalog.outdate_all)
 
     async def _reconcile_each(self, hashes: set[str]) -> set[str]:
-        """The hashes that wait for a quorum. A pool that returns outdates all."""
+        """Reconcile each image, and return the checksums to retry once there is a quorum."""
         while hashes:
             sha256 = hashes.pop()
             try:
                 await self.reconcile(sha256)
             except StateError as exc:
-                log.debug("the images of this node are not published yet: %s", exc)
+                log.debug("cannot publish this node's images yet: %s", exc)
                 return {sha256, *hashes}
             except (NovaCronError, OSError) as exc:
-                log.warning("cannot update the image %s: %s", sha256[:12], exc)
+                log.warning("cannot reconcile image %s: %s", sha256[:12], exc)
         return set()
 
     def _publish_pools(self, collections: Collections) -> None:
@@ -102,12 +102,10 @@ class ImageReconciler:
             collections.publish(POOLS, own.id, lambda old: record)
 
     async def reconcile(self, sha256: str, *, fresh: bool = False) -> list[str]:
-        """Returns the users for which this node has cancelled a deletion.
+        """Reconcile one image; return the users that made this node cancel its deletion.
 
-        Args:
-          fresh: Read the record, since the local copy may lag.
-
-        Raises NovaCronError: there is no quorum, or a pool is absent.
+        *fresh* bypasses the local replica. Raises NovaCronError: no quorum, or a pool is
+        unavailable.
         """
         async with self._lock:
             content = self._catalog.view(IMAGES).get(sha256) or ImageContent()
@@ -136,7 +134,7 @@ class ImageReconciler:
             file = files.get(image.id) or self._catalog.new_file(image)
             if file.state != "deleting":
                 pool_id = self._catalog.pool_id(image)
-                # Nodes whose configurations differ must not overwrite each other for ever.
+                # Nodes with different configurations must not overwrite each other forever.
                 if file.nodes.keys() != {own.id}:
                     pool_id = file.pool_id or pool_id
                 nodes = file.nodes | {own.id: own.name}
@@ -163,7 +161,7 @@ class ImageReconciler:
     # --- Shared pools ----------------------------------------------------------------------------
 
     async def use_in_place(self, sha256: str, id: str) -> None:
-        """Adopt an image that another node has on record, if it is in a pool that this node shares."""
+        """Adopt another node's image without copying it, if it is in a pool that this node shares."""
         if id in self._inventory.images or not any(pool.shared for pool in self._pools.all()):
             return
         content = self._catalog.view(IMAGES).get(sha256) or ImageContent()
@@ -198,7 +196,7 @@ class ImageReconciler:
 
     async def _mounted(self, pool_id: str) -> Pool | None:
         for pool in self._pools.all():
-            # The importer may have given it its identity a moment ago.
+            # The importing node may have just initialised the pool.
             if pool.shared and self._pools.status(pool).state == "new":
                 await self._pools.refresh(pool)
         found = self._catalog.shared_pool(pool_id)
@@ -226,13 +224,13 @@ class ImageReconciler:
             if file.state == "deleting" and file.pool_id and released:
                 await self._remove(file)
         except ImageInUseError as exc:
-            log.warning("the deletion of an image is cancelled: %s", exc.what)
+            log.warning("image deletion cancelled: %s", exc.what)
             await self._catalog.change(sha256, partial(self._restore, id))
             return list(exc.users)
         return []
 
     async def _remove(self, file: ImageFile) -> None:
-        """No member needs it any more."""
+        """Delete a shared image file that all members have released, unless it is still in use."""
 
         def forget(files: dict[str, ImageFile]) -> None:
             files.pop(file.image.id, None)

@@ -11,22 +11,22 @@ from novacron.cluster.collections.collection import Collection, SharedRecord
 from novacron.vm.spec import Image
 
 STATE_TIMEOUT_SECONDS: Final = 5.0
-"""After this, work that is possible without a quorum continues without one."""
+"""After this, operations that can work without a quorum continue without one."""
 
 
 class ImageFile(SharedRecord):
-    """One file. In a shared pool, all nodes that mount the pool have it on record under the same id."""
+    """One image file. All nodes that mount its shared pool record it under the same id."""
 
     image: Image
     importer: str
     """The name of the node that published it first."""
     nodes: dict[str, str]
-    """The name of each node that has it on record, by id. While it is being deleted: of those that have
-    not released it yet."""
+    """Names, by id, of the nodes that have it on record or, during deletion, have not released it.
+    """
     pool_id: str = ""
     """The identity of its pool if that is shared."""
     state: Literal["importing", "ready", "deleting"] = "ready"
-    """While it is importing, it only reserves its name."""
+    """An importing file only reserves its name."""
 
     def changed(self, **fields: object) -> ImageFile:
         return self.model_copy(update=fields)
@@ -43,37 +43,38 @@ class ImageContent(SharedRecord):
 
 
 FilesChange = Callable[[dict[str, ImageFile]], None]
-"""Edits the files of a content in place. It is called again after a conflict."""
+"""Edits an image's file records in place; called again after a conflict."""
 
 
 class ImageName(SharedRecord):
-    """Stored under the name in lower case, so that two imports of one name conflict in their commits. It
-    counts only while its content has a file of that name."""
+    """A claim on a lower-case image name, which makes concurrent imports of it conflict.
+
+    It is valid only while the content has a file with that name.
+    """
 
     sha256: str
 
 
 class ImageUse(SharedRecord):
-    """What one VM, replica or trash folder needs."""
+    """The images that one VM, replica or trash folder uses."""
 
     user: str
-    """As a message names it: ``web``, ``the replica of web``."""
+    """For messages: ``web``, ``the replica of web``."""
     node: str
     node_name: str
     images: tuple[str, ...]
-    """Their ids."""
+    """Image ids."""
 
 
 class MountedPool(SharedRecord):
     name: str
     id: str
-    """Its identity; empty while it is new."""
+    """The pool's identity; empty while it is new."""
     shared: bool
 
 
 class NodePools(SharedRecord):
-    """Stored under the node's id. A node without one has not published its images either: it runs an older
-    release, or has never had a quorum."""
+    """A node's pools, by node id. Missing if the node is older or has never had a quorum."""
 
     node_name: str
     pools: tuple[MountedPool, ...]

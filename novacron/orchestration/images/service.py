@@ -1,4 +1,4 @@
-"""The parts of the cluster's images, put together."""
+"""Constructs and runs the services for cluster-wide images."""
 
 from __future__ import annotations
 
@@ -87,6 +87,6 @@ class ClusterImages:
         self.catalog.outdate(*(key for key, one in contents if image_id in one.files))
 
     def pool_nodes(self, pool_id: str | None) -> list[str]:
-        """The names of the nodes that have the pool with this identity, which is one of this node."""
+        """Return the names of the nodes, including this one, that mount the pool *pool_id*."""
         own = self.catalog.own
         return sorted((self.catalog.mounters(pool_id or "") | {own.id: own.name}).values())

@@ -1,4 +1,4 @@
-"""The images of the cluster as they are now: nodes that answer are asked, the records speak for the rest."""
+"""Surveys the cluster's images: queries reachable nodes, and uses the records for the rest."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ class User(Record):
     node: Node
     is_vm: bool = True
     recoverable: bool = False
-    """Whether it is a VM that its node has lost, so that asking the node does not find it."""
+    """Whether the user is a VM that its node has lost, so querying that node does not find it."""
 
     def __str__(self) -> str:
         return f"{self.name} ({'recoverable from ' * self.recoverable}{self.node.name})"
@@ -51,6 +51,7 @@ class ImageSurvey:
         self._forwarder = forwarder
 
     async def ask(self, principal: Principal) -> Found:
+        """Query all nodes for their images and the images' users."""
         await self._catalog.connected()
         listed: dict[Node, list[Image]] = {}
         users: dict[str, set[User]] = {}
@@ -78,11 +79,11 @@ class ImageSurvey:
         return Found(self._catalog.copies(listed), users, answered)
 
     def group(self, reference: str, found: Found) -> list[Copy]:
-        """All copies of the image that *reference* means. Raises VmNotFoundError, VmInvalidError."""
+        """Return all copies of the image *reference*. Raises VmNotFoundError, VmInvalidError."""
         try:
             meant = resolve(reference, found.copies)
         except VmNotFoundError:
-            # This node's record of a duplicate has a name of its own.
+            # This node's record of a duplicate has a different name.
             names = {one.name.lower(): one.id for one in self._inventory.images.values()}
             if reference.lower() not in names:
                 raise
@@ -117,7 +118,7 @@ class ImageSurvey:
             file = files.setdefault(copy.image.id, empty)
             if copy.node.id in members:
                 file["nodes"] = sorted([*file["nodes"], copy.node.name])
-        # One that only a host's report has named lacks the details.
+        # A copy known only from a host report lacks the details.
         image = next((copy.image for copy in group if copy.image.pool), group[0].image)
         return image.model_dump(exclude={"file"}) | {
             "reference": qualified(group, found.copies),

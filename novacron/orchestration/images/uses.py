@@ -1,7 +1,7 @@
-"""Publishes which images each VM, replica and trash folder of this node needs.
+"""Publishes which images each VM, replica and trash folder of this node uses.
 
-The records speak for a node that is down; one that answers is asked. A VM's record is stored under its id,
-so the node that takes it over replaces it. A change of one VM costs at most one write.
+The records stand in for a node that is down. A VM's record is stored under its id, so the node that
+takes it over replaces it. A change to one VM costs at most one write.
 """
 
 from __future__ import annotations
@@ -32,10 +32,10 @@ class ReplicaImages(Protocol):
     on_change: list[Callable[[str], None]]
 
     def ids(self) -> Iterable[str]:
-        """Of the VMs that have a replica here."""
+        """Return the ids of the VMs that have a replica here."""
 
     def needs(self, vm_id: str) -> tuple[str, set[str]]:
-        """The VM's name, and the hashes of the images that its replica needs."""
+        """Return the VM's name, and the checksums of the images that its replica needs."""
 
 
 class ImageUses:
@@ -55,7 +55,7 @@ class ImageUses:
         replicas.on_change.append(partial(self.changed, REPLICA))
 
     def everywhere(self) -> dict[str, ImageUse]:
-        """By key: this node's as they are, the others as they were published."""
+        """Return all image uses by key: this node's current ones, and others' as published."""
         own, members = self._catalog.own.id, self._catalog.members()
         others = {
             key: use
@@ -65,20 +65,23 @@ class ImageUses:
         return others | {key: use for key in self._keys() if (use := self._use(key))}
 
     def recoverable(self) -> list[ImageUse]:
-        """The VMs that no node answers for any more, and that ``vm recover`` can still bring back."""
+        """Return the image uses of VMs that no node hosts, but ``vm recover`` can restore."""
         members = self._catalog.members()
         return self._in_vm_catalog(lambda record: record.missing or record.node not in members)
 
     def of_silent(self, nodes: set[str]) -> list[ImageUse]:
-        """The VMs of these nodes that another can take over. Their own records may be gone: the
-        destination of a migration whose source dies deletes the one that it has written."""
+        """Return the image uses of the VMs on unreachable *nodes* that another node can take over.
+
+        Their use records may be missing: a migration's destination deletes its own if the source
+        dies.
+        """
         return self._in_vm_catalog(lambda record: record.node in nodes and not record.missing)
 
     def _in_vm_catalog(self, wanted: Callable[[VmRecord], bool]) -> list[ImageUse]:
         found = []
         for record in self._catalog.view(VMS).values():
             if wanted(record) and not record.obstacle:
-                # As text, which also works for the spec of a later release.
+                # Search the text, which also works for the spec of a later release.
                 images = tuple(_ID.findall(json.dumps(record.spec)))
                 found.append(
                     ImageUse(
@@ -129,7 +132,7 @@ class ImageUses:
         collections.unsubscribe(self.publish_all)
 
     def changed(self, kind: str, id: str) -> None:
-        """The VM, trash folder or replica with this id was added, changed or removed."""
+        """Publish the image uses of a VM, trash folder or replica that has changed."""
         if self._catalog.collections is not None:
             key = self._key(kind, id)
             if (use := self._use(key)) != self._published.get(key):
@@ -141,7 +144,7 @@ class ImageUses:
             self._publish(key, self._use(key))
 
     def _record_changed(self, key: str) -> None:
-        # The other end of a migration or fail-over has deleted what it had written over this node's.
+        # The other end of a migration or fail-over overwrote this node's record, then deleted it.
         if key in self._published and key not in self._catalog.view(IMAGE_USES):
             self._publish(key, self._published[key])
 
