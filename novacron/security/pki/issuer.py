@@ -1,7 +1,7 @@
 """Issuing and revoking other nodes' certificates, on a node that holds the CA key.
 
-Every method blocks, on disk and on arithmetic, and may be called from several threads and processes
-at once: what is decided together is decided under the ledger's lock.
+All methods block, and are safe across threads and processes: related decisions are made under the
+ledger lock.
 """
 
 from __future__ import annotations
@@ -42,16 +42,14 @@ from novacron.security.pki.revocations import (
 from novacron.security.storage import read_file
 
 MOST_A_DAY = 12
-"""Certificates for one node in a day. One that renews more often than it must is slowed down here,
-before it fills the list."""
+"""Rate-limits a node that renews too often, before it fills the ledger."""
 MOST_ISSUED = 20_000
-"""Entries of the ledger, 1.5 KiB each and rewritten with each new one."""
+"""Entries are 1.5 KiB each, and every issuance rewrites them all."""
 _ATTEMPTS = 3
 _LONGEST_VALIDITY = 825 * 86400.0
-"""Seconds; the most that security.certificate_days allows."""
+"""The upper limit of security.certificate_days."""
 _SERIAL = re.compile(r"[0-9a-f]{24,39}|[1-7][0-9a-f]{39}")
-"""Long enough to be meant as one, and of no more than the 159 bits that a list can hold (RFC 5280
-allows 20 bytes with a sign)."""
+"""Long enough to be unambiguous, and at most 159 bits (RFC 5280 allows 20 signed bytes)."""
 _REASONS = {
     "unspecified": "unspecified",
     "key-compromise": "keyCompromise",
@@ -59,42 +57,41 @@ _REASONS = {
     "cessation-of-operation": "cessationOfOperation",
     "privilege-withdrawn": "privilegeWithdrawn",
 }
-"""The reasons for a revocation (RFC 5280 5.3.1, those that fit a node)."""
+"""The revocation reasons of RFC 5280 5.3.1 that apply to a node."""
 
 
 class Grant(Record):
-    """A certificate that was issued, and what its holder needs beside it."""
+    """An issued certificate, with the CA certificates that its holder needs."""
 
     node_id: str
     serial: str
     certificate: str
-    """PEM; behind it the handover, where the authority's key was replaced lately."""
+    """PEM, followed by the handover certificate after a recent CA rotation."""
     authority: str
-    """PEM of every authority that is trusted; behind it the bundle that lists them, if there is
-    one."""
+    """All trusted CA certificates as PEM, followed by the trust bundle, if any."""
     not_after: float
     """Seconds since the epoch."""
     left_out: tuple[str, ...]
-    """Names that were asked for and are another node's."""
+    """Requested names that were omitted because they belong to another node."""
     node_name: str = ""
     """The name that the join token was bound to."""
 
 
 def check_holds_authority(directory: DataDirectory, settings: SecuritySettings) -> None:
-    """Raise NotAuthorityError unless the node holds an authority that others can join."""
+    """Raise NotAuthorityError unless this node holds the key of the built-in CA."""
     joined = (directory.pki / "joined.json").exists()
     has_key = key_files.copies(directory) if joined else (directory.pki / "ca.key").exists()
     if settings.certificate is not None or not has_key:
         raise NotAuthorityError(
-            "this node issues and revokes nothing",
-            why="it does not hold the authority's key",
+            "this node cannot issue or revoke certificates",
+            why="the node does not hold the CA key",
             remedy="run this on a voter or the first node: `novacron cluster status` lists the nodes "
             "that hold the CA key",
         )
 
 
 class Issuer:
-    """For the node *node_id*. Every method raises NotAuthorityError where it holds no authority."""
+    """Issues and revokes node certificates. Raises NotAuthorityError without the CA key."""
 
     def __init__(
         self,
@@ -121,17 +118,19 @@ class Issuer:
     # --- Issue ----------------------------------------------------------------------------------
 
     def join(self, token: str, request: bytes, supersedes: Collection[str] = ()) -> Grant:
-        """A certificate for the key of *request*, for which the join token with the id *token* is
-        used up. The same request again, while the token lives, has the same answer.
+        """Redeem the join token with id *token* and issue a certificate for the CSR *request*.
+
+        Idempotent for the same CSR while the token is valid.
 
         Args:
-          supersedes: Ids of nodes that the applicant replaces. They are revoked, which frees their names.
+          supersedes: Ids of nodes that the new node replaces. They are revoked, freeing their
+            names.
 
         Raises:
-          RequestRefusedError: of the request, see :func:`~novacron.security.pki.requests.check_request`.
-          JoinConflictError: the node's id is another key's.
-          JoinTokenError: of the token, see :meth:`JoinTokens.claim_blocking`.
-          StorageFailedError: the disk refuses.
+          RequestRefusedError: See :func:`~novacron.security.pki.requests.check_request`.
+          JoinConflictError: The node id belongs to another key.
+          JoinTokenError: See :meth:`JoinTokens.claim_blocking`.
+          StorageFailedError: A disk error occurred.
         """
         check_holds_authority(self.directory, self.settings)
         asked = check_request(request)
@@ -142,14 +141,13 @@ class Issuer:
                     and (entry.key, entry.node_id) == (asked.key_hash, asked.node_id)
                     and entry.live(self.now())
                 ):
-                    # Its answer was lost on the way. The token is looked at again all the same.
+                    # A retry after a lost response. Check the token again anyway.
                     self.tokens.claim_blocking(token, asked.node_id, asked.key_hash)
                     return self._grant(entry, asked)
             self._check_key(asked, entries)
             self._check_id(asked, entries, token)
             self._check_room(asked, entries)
-            # Used up before anything is issued: a crash between the two leaves a token that its key,
-            # and no other, can use again.
+            # Claim the token first: after a crash in between, only the same key can reuse it.
             claimed = self.tokens.claim_blocking(token, asked.node_id, asked.key_hash)
             if supersedes:
                 old = [entry.serial for entry in entries if entry.node_id in supersedes]
@@ -158,23 +156,23 @@ class Issuer:
             return self._issue(asked, entries, token, claimed.node_name)
 
     def renew(self, node_id: str, serial: str, request: bytes) -> Grant:
-        """A new certificate for node *node_id*, which has shown that it is that node with the
-        certificate of the *serial*. Each renewal is for a new key: for one that has a certificate
-        the answer is that one, so that a request which somebody repeats costs nothing.
+        """Issue a new certificate to *node_id*, which authenticated with the certificate *serial*.
+
+        Each renewal needs a new key; a repeated CSR gets the existing certificate.
 
         Raises:
-          RequestRefusedError: of the request, or the certificate it was shown with is revoked.
-          StorageFailedError: the disk refuses.
+          RequestRefusedError: The CSR is invalid, or the presented certificate is revoked.
+          StorageFailedError: A disk error occurred.
         """
         check_holds_authority(self.directory, self.settings)
         asked = check_request(request)
         if asked.node_id != node_id:
-            raise refused(f"it is for node {asked.node_id}, and node {node_id} asks")
+            raise refused(f"the CSR is for node {asked.node_id}, but was sent by node {node_id}")
         with self.ledger.changing() as entries:
             now = self.now()
             revoked = {entry.serial for entry in entries if entry.revoked is not None}
             if serial in revoked or self._revocations.find(serial) is not None:
-                raise refused("the certificate it was shown with is revoked")
+                raise refused("the presented certificate is revoked")
             self._check_key(asked, entries)
             for entry in reversed(entries):
                 if (
@@ -188,13 +186,13 @@ class Issuer:
             return self._issue(asked, entries, None, bound[-1] if bound else "")
 
     def renew_own(self, names: Sequence[str]) -> tuple[bytes, Grant]:
-        """A new private key (PEM) and certificate for this node, a voter. Raises as :meth:`renew`."""
+        """Issue a new PEM key and certificate for this voter itself. Raises like :meth:`renew`."""
         key, serial = inspection.new_key(), f"{self.own_certificate().serial_number:x}"
         grant = self.renew(self.node_id, serial, make_request(key, self.node_id, names))
         return inspection.private_bytes(key), grant
 
     def _by_present_authority(self, entry: Issued) -> bool:
-        """Whether the authority that issues now has issued it."""
+        """Return whether the current issuing CA signed the certificate in *entry*."""
         bundle = self.authority.bundle()
         return bundle is None or (entry.authority or bundle.cluster) == self.authority.hashes()[0]
 
@@ -204,23 +202,22 @@ class Issuer:
                 continue
             if entry.revoked is not None:
                 raise RequestRefusedError(
-                    "the certificate request is refused",
-                    why="a certificate for its key was revoked",
-                    remedy="have the node make another key: move its pki/joining.json away and run "
-                    "`novacron join` again",
+                    "CSR rejected",
+                    why="a certificate for this key was revoked",
+                    remedy="generate a new key: move the node's pki/joining.json elsewhere and run `novacron join` again",
                 )
             if entry.node_id != asked.node_id:
                 raise JoinConflictError(
-                    "the certificate request is refused",
-                    why=f"its key is that of node {entry.node_id}",
-                    remedy="give each node a data directory of its own; copies share their keys",
+                    "CSR rejected",
+                    why=f"the key already belongs to node {entry.node_id}",
+                    remedy="give each node its own data directory; copied directories share their keys",
                 )
 
     def _check_id(self, asked: Request, entries: Sequence[Issued], token: str) -> None:
         if asked.node_id == self.node_id:
             raise JoinConflictError(
                 f"node {asked.node_id} cannot join itself",
-                why="the data directory that joins has this node's id: it is a copy of this one's",
+                why="the joining data directory has this node's id, so it is a copy of this node's directory",
                 remedy="start from an empty data directory",
                 key="system.node_id",
             )
@@ -233,12 +230,9 @@ class Issuer:
                 and bound != asked.node_id
             ):
                 raise JoinConflictError(
-                    f"there is a node {asked.node_id} already",
-                    why=f"it has the certificate {entry.serial}, valid until "
-                    f"{documents.to_text(entry.not_after)}, with another key",
-                    remedy="if it is that node, set up anew, make its token with `novacron token "
-                    f"create --role node --node-id {asked.node_id}`; if it is a copy, give it a "
-                    "data directory of its own",
+                    f"node {asked.node_id} already exists",
+                    why=f"that node has certificate {entry.serial} for a different key, valid until {documents.to_text(entry.not_after)}",
+                    remedy=f"if the node was reinstalled, create its token with `novacron token create --role node --node-id {asked.node_id}`; if it is a clone, give it its own data directory",
                     key="system.node_id",
                 )
 
@@ -247,13 +241,15 @@ class Issuer:
         lately = sum(
             entry.node_id == asked.node_id and entry.issued > yesterday for entry in entries
         )
-        what = "no more certificates are issued"
+        what = "certificate issuance limit reached"
         if lately >= MOST_A_DAY:
-            why = f"node {asked.node_id} has had {lately} in the last 24 hours"
-            raise TokenLimitError(what, why=why, remedy="find out why it asks so often")
+            why = f"node {asked.node_id} received {lately} certificates in the last 24 hours"
+            raise TokenLimitError(what, why=why, remedy="find out why the node renews so often")
         if len(entries) >= MOST_ISSUED:
-            why = f"there are {len(entries)} on record"
-            raise TokenLimitError(what, why=why, remedy="wait until some have expired for 30 days")
+            why = f"the ledger holds {len(entries)} certificates"
+            raise TokenLimitError(
+                what, why=why, remedy="wait for entries to be pruned, 30 days after expiry"
+            )
 
     def _issue(
         self, asked: Request, entries: list[Issued], token: str | None, node_name: str
@@ -267,7 +263,7 @@ class Issuer:
         certificate = self.authority.certify(
             asked.key, asked.node_id, names, days, now, backdate, holder=holder
         )
-        # Read from the certificate: the authority may be replaced between two looks at it.
+        # Derive the issuer from the certificate: the CA may be rotated between two reads.
         issuer = inspection.issuer_of(certificate, self.authority.certificates(), (), self.now())
         entry = Issued(
             f"{certificate.serial_number:x}",
@@ -282,13 +278,12 @@ class Issuer:
             node_name=node_name,
             holder=holder,
         )
-        # On record before anybody has it: what was given out can be revoked.
+        # Record it before handing it out, so that it can always be revoked.
         self.ledger.write([*entries, entry])
         return self._grant(entry, asked)
 
     def _names(self, asked: Request, entries: Sequence[Issued]) -> list[str]:
-        """The requested names that no other node has: a node that could take a name
-        over could stand in for the other's REST interface."""
+        """Return the requested names that no other node has, to prevent REST API impersonation."""
         now = self.now()
         taken = {
             name
@@ -307,7 +302,7 @@ class Issuer:
         return inspection.load_certificates(data, str(path))[0]
 
     def own_entry(self) -> Issued:
-        """This node's certificate, as the ledger would have it."""
+        """Return this node's certificate as a ledger entry."""
         own = self.own_certificate()
         not_before, not_after = inspection.validity(own)
         issuer = inspection.issuer_of(own, self.authority.certificates(), (), self.now())
@@ -340,15 +335,16 @@ class Issuer:
     # --- Revoke ---------------------------------------------------------------------------------
 
     def revoke(self, target: str, reason: str = "unspecified") -> list[str]:
-        """Take back every valid certificate of the node *target* (its id, four or more characters
-        of its beginning, or a name in its certificate), or the one with that serial; returns their serials. Those that are revoked
-        already are harmless.
+        """Revoke a node's valid certificates, or one certificate; return the serial numbers.
+
+        *target* is a node id, an id prefix of at least four characters, a certificate name, or a
+        serial number. Idempotent.
 
         Raises:
-          TokenNotFoundError: nothing was issued to such a node, nor with such a serial.
-          JoinConflictError: it is this node's own.
-          RevocationListError: the list is full.
-          StorageFailedError: the disk refuses; repeat it, since some may know already.
+          TokenNotFoundError: No certificate matches.
+          JoinConflictError: The target is this node.
+          RevocationListError: The CRL is full.
+          StorageFailedError: A disk error occurred. Retry, since some nodes may already know.
         """
         check_holds_authority(self.directory, self.settings)
         target = target.lower().replace(":", "")
@@ -359,11 +355,10 @@ class Issuer:
             return sorted(chosen)
 
     def take_back(self, found: RevocationList) -> bool:
-        """Make a new list where *found*, another one of this authority, or the ledger has certificates
-        revoked that the present list has not: another voter made it, or one of them is from a backup.
-        Returns whether it did.
+        """Reissue the CRL if *found* or the ledger has revocations it lacks; return whether it did.
 
-        Raises as :meth:`revoke`.
+        This happens when another voter issued *found*, or after a restore. Raises like
+        :meth:`revoke`.
         """
         check_holds_authority(self.directory, self.settings)
         with self.ledger.changing() as entries:
@@ -375,8 +370,10 @@ class Issuer:
             return True
 
     def sign_list_anew(self) -> bool:
-        """Have the present list signed by the authority that issues, unless it is; returns whether it
-        was signed. Raises as :meth:`revoke`."""
+        """Re-sign the CRL if a previous CA signed it; return whether it did.
+
+        Raises like :meth:`revoke`.
+        """
         with self.ledger.changing() as entries:
             self._revocations.refresh_blocking()
             current = self._revocations.current
@@ -391,7 +388,7 @@ class Issuer:
 
     def _chosen(self, target: str, entries: Sequence[Issued]) -> set[str]:
         own = self.own_certificate()
-        # Other tools print whole bytes, where a serial here begins with its first digit.
+        # Other tools pad serial numbers to whole bytes.
         serial = target.lstrip("0")
         own_id = inspection.node_name(own) or ""
         known = {own_id, *(entry.node_id for entry in entries)}
@@ -404,7 +401,7 @@ class Issuer:
         if serial == f"{own.serial_number:x}" or nodes == {own_id}:
             raise JoinConflictError(
                 "refusing to revoke this node's own certificate",
-                why="it holds the authority: nobody could tell the others",
+                why="this node holds the CA key, and could not distribute the CRL once revoked",
                 remedy="revoke the node on another voter; or replace the certificate with `novacron "
                 "certificate renew`, then revoke the old one by its serial",
             )
@@ -413,9 +410,9 @@ class Issuer:
             return serials
         if len(nodes) > 1:
             raise TokenNotFoundError(
-                f"{target!r} may be any of several nodes",
+                f"ambiguous node {target!r}",
                 why=", ".join(sorted(nodes)[:8]),
-                remedy="give more of its id",
+                remedy="use a longer id prefix",
             )
         if nodes:
             now = self.now()
@@ -425,22 +422,23 @@ class Issuer:
                 if entry.node_id in nodes and (now < entry.not_after)
             }
         if _SERIAL.fullmatch(serial) is not None:
-            # Issued, and not on record: one of this node's own, or before a backup was restored.
+            # Not in the ledger: this node's own certificate, or one lost in a restore.
             return {serial}
         raise TokenNotFoundError(
             f"cannot revoke {target[:64]!r}",
-            why="nothing was issued to a node of that id, nor with that serial",
-            remedy="list what was issued with `novacron certificate list`",
+            why="no certificate was issued with that node id or serial number",
+            remedy="list the issued certificates with `novacron certificate list`",
         )
 
     def listed(self, entries: Sequence[Issued]) -> dict[str, Revoked]:
-        """The entries of the present revocation list that are still needed."""
+        """Return the CRL entries whose certificates have not expired."""
         return self._valid(self._revocations.current.entries, entries)
 
     def _kept(self, entries: Sequence[Issued]) -> dict[str, Revoked]:
-        """The entries that have to stay on the list: a certificate that has expired needs no entry.
-        The list itself is where to start from: it may come from a time that this node's ledger, once
-        restored from a backup, does not know of."""
+        """Return the unexpired revocations from both the CRL and the ledger.
+
+        The CRL may be newer than a ledger restored from a backup.
+        """
         self._revocations.refresh_blocking()
         known = dict(self._revocations.current.entries)
         for entry in entries:
@@ -471,8 +469,7 @@ class Issuer:
                 entry._replace(node_revoked=True) if entry.serial in added else entry
                 for entry in marked
             ]
-        # The ledger first: from then on no renewal is granted, and a command that is cut short
-        # here is simply repeated.
+        # Write the ledger first: it blocks renewals, and an interrupted command can be repeated.
         self.ledger.write(marked)
         self._publish(marked, added)
         return marked
@@ -484,9 +481,9 @@ class Issuer:
             builder = list_builder(listed, number, self.authority.certificate(), self.now())
             if self._revocations.offer_blocking(self.authority.sign_list(builder)):
                 return
-            # A peer has told this node of a newer list meanwhile: this one goes on from that.
+            # A peer delivered a newer CRL meanwhile: retry on top of it.
         raise RevocationListError(
             "cannot revoke a certificate",
-            why="the list is replaced by others all the time",
+            why="the CRL keeps being updated concurrently",
             remedy="run the same command again",
         )

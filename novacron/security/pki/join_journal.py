@@ -1,10 +1,9 @@
 """The journal that lets a join survive a crash: ``pki/joining.json``.
 
-Two states. *asked*: the key for which a certificate is asked for, kept so that an answer that was
-lost can be had again (the token is used up by that key). *granted*: everything that the node will
-live by, in one file; from then on the join has happened, and putting the parts in their places is
-repeated by the next command or boot until it is done. What the node had before is
-set aside in ``quarantine/``; only a voter's copy of the CA key is deleted.
+It has two states. *asked* holds the private key of the CSR, so that a lost response can be
+requested again (the token is bound to that key). *granted* holds everything that was issued and is
+the commit point: the next command or boot installs the files until that completes. The node's
+previous files are moved to ``quarantine/``; only a voter's copy of the CA key is deleted.
 """
 
 from __future__ import annotations
@@ -22,28 +21,30 @@ from novacron.security.storage import disk_errors, read_document, write_document
 
 
 class Asked(Record):
+    """A pending join request, as stored in the journal."""
+
     node_id: str
     authority: str
-    """Hash of the authority's key, from the token."""
+    """The CA key hash from the join token."""
     key: str
     """The private key, PEM."""
     token: str = ""
-    """Id of the join token it is shown with."""
+    """The id of the join token."""
 
 
 class Granted(Record):
-    """Texts are PEM."""
+    """A granted join, as stored in the journal. Certificates and the CRL are PEM."""
 
     asked: Asked
     certificate: str
     authority: str
     revocations: str
-    """Empty where nothing was revoked yet."""
+    """Empty if there is no CRL yet."""
     source: str
     since: float
     left_out: tuple[str, ...]
     names: tuple[str, ...]
-    """This and the next: see :class:`~novacron.security.pki.joined_material.Joined`."""
+    """For this field and the next, see :class:`~novacron.security.pki.joined_material.Joined`."""
     peer: str = ""
     node_name: str = ""
 
@@ -53,7 +54,7 @@ def journal(directory: DataDirectory) -> Path:
 
 
 def read_asked(directory: DataDirectory) -> Asked | None:
-    """The request of an earlier attempt; None if there is no usable one."""
+    """Return the pending request of an earlier join attempt, or None."""
     try:
         asked = Asked._read(_read(directory)["asked"])
     except (KeyError, TypeError):
@@ -67,21 +68,16 @@ def write_asked(directory: DataDirectory, asked: Asked) -> None:
 
 
 def write_granted(directory: DataDirectory, granted: Granted) -> None:
-    """After this the node has joined, whatever happens.
-
-    Raises:
-      StorageFailedError: the disk refuses; the same can be asked for again.
-    """
+    """Commit a granted join to the journal. On StorageFailedError, the request can be repeated."""
     body = {**granted._asdict(), "asked": granted.asked._asdict()}
     write_document(journal(directory), {"version": 1, "state": "granted", "granted": body})
 
 
 def finish(directory: DataDirectory) -> bool:
-    """Put what was granted in its places; returns whether there was anything. Repeating it is
-    harmless.
+    """Install the files of a granted join (idempotent); return whether there was one.
 
     Raises:
-      StorageFailedError: the disk refuses; the next one goes on.
+      StorageFailedError: A disk error occurred; the next call resumes.
     """
     try:
         fields = _read(directory)["granted"]
@@ -132,5 +128,5 @@ def _read(directory: DataDirectory) -> dict[str, Any]:
     try:
         return read_document(journal(directory)) or {}
     except ValueError:
-        # Written in one piece, so this is damage from outside; what it said can be asked again.
+        # Written atomically, so this is external damage; the request can be repeated.
         return {}

@@ -1,8 +1,8 @@
-"""Join tokens, each used up by the first key that it lets in: ``secrets/join-tokens.json``.
+"""Single-use join tokens, stored in ``secrets/join-tokens.json``.
 
-One is printed as ``ncj_<id>_<secret>_<hash>``. The hash is that of the authority's public key, so the
-joining node can recognise the authority before it shows the secret. The hash is public; only
-``ncj_<id>_<secret>`` goes over the wire.
+A token is printed as ``ncj_<id>_<secret>_<hash>``. The hash pins the CA's public key, so the
+joining node can authenticate the CA before revealing the secret. The hash is public; only
+``ncj_<id>_<secret>`` is sent.
 """
 
 from __future__ import annotations
@@ -34,21 +34,21 @@ from novacron.security.keys.references import register_token
 from novacron.security.storage import read_record
 
 LONGEST_TTL = 30 * 86400.0
-"""Seconds. A token that lies about for longer is one that nobody remembers."""
 DEFAULT_TTL = 600.0
 GUESSES = 10
-"""Wrong secrets for one id, after which that token is void while this process lives. Guessing 256
-bits is hopeless; it is so that somebody who tries is noticed."""
-NEW_TOKEN = "make one with `novacron token create --role node --ttl 10m` on a voter"
+"""Wrong secrets per token id before it is locked until restart, so that guessing is noticed."""
+NEW_TOKEN = "create a token with `novacron token create --role node --ttl 10m` on a voter"
 NODE_NAME = r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}"
-"""As ``system.name``."""
+"""The same as for ``system.name``."""
 PENDING = "pending"
 _SECRET = re.compile(r"ncj_([0-9a-f]{16})_[A-Za-z0-9_-]{43}")
 _TEXT = re.compile(rf"({_SECRET.pattern})_([0-9a-f]{{64}})")
 _NO_HASH = b"\0" * 32
 
 _CHECKS = Counter(
-    "novacron_join_token_checks_total", "Join tokens that were presented, by outcome.", ("outcome",)
+    "novacron_join_token_checks_total",
+    "Join token authentication attempts, by outcome.",
+    ("outcome",),
 )
 
 
@@ -57,23 +57,23 @@ class JoinTokenText(Record):
 
     id: str
     secret: str
-    """The part that is sent to the authority's node."""
+    """The part that is sent to the issuing node."""
     authority: str
-    """SHA-256 of the authority's public key, hexadecimal."""
+    """The hex SHA-256 of the CA's public key."""
 
 
 def parse(text: str) -> JoinTokenText:
-    """Take a printed token apart. A JoinTokenError says what is wrong, and repeats none of *text*."""
+    """Parse a printed join token. Raises JoinTokenError, without echoing *text*."""
     text = text.strip()
     if found := _TEXT.fullmatch(text):
         return JoinTokenText(found[2], found[1], found[3])
-    why = "it does not have the form ncj_<id>_<secret>_<authority>"
+    why = "expected the form ncj_<id>_<secret>_<authority>"
     if text.startswith("nct_"):
-        why = "it is an API token, which lets nobody join"
+        why = "this is an API token, not a join token"
     elif _SECRET.match(text) is not None:
-        why = "its end is missing: it was not copied whole"
+        why = "the token is truncated"
     elif not text:
-        why = "it is empty"
+        why = "the token is empty"
     remedy = f"{NEW_TOKEN}, and copy all of it"
     raise JoinTokenError("cannot use the join token", why=why, remedy=remedy)
 
@@ -87,26 +87,25 @@ class JoinToken(Record):
     created: float
     expires: float
     node_id: str | None = None
-    """The only node it lets in; None for any."""
+    """The only node that may use the token; None for any."""
     revoked: float | None = None
     used: float | None = None
     used_by: str = ""
     """Id of the node that used it."""
     used_key: str = ""
-    """Hash of the public key it was used for: that key may ask again, and no other."""
+    """The hash of the public key that redeemed the token; only that key may retry."""
     node_name: str = ""
     """The name that the certificate is bound to; empty for none."""
     published: str = ""
-    """Empty while only this node can know the token. Else :data:`PENDING`, or its :attr:`progress` as
-    last seen in the shared state."""
+    """Empty if local only; else :data:`PENDING`, or its last :attr:`progress` in cluster state."""
 
     @property
     def progress(self) -> str:
-        """As :meth:`state`, without the clock."""
+        """The token's state, ignoring expiry."""
         return self.state(-1.0)
 
     def merged(self, other: JoinToken) -> JoinToken:
-        """With what has happened to *other*, another node's record of it. This one's use counts."""
+        """Return this token merged with another node's record of it; this record's use wins."""
         user = self if self.used is not None else other
         revoked = [each.revoked for each in (self, other) if each.revoked is not None]
         return self._replace(
@@ -124,7 +123,7 @@ class JoinToken(Record):
         return "active" if now < self.expires else "expired"
 
     def describe(self, now: float) -> dict[str, Any]:
-        """For people: no hash. The same keys as an API token's, and who used it."""
+        """Return the token's metadata for display, like an API token's plus the node id."""
         return {
             "id": self.id,
             "name": self.name,
@@ -138,23 +137,25 @@ class JoinToken(Record):
 
 
 class JoinTokens(TokenFile[JoinToken]):
-    """The join tokens that this node has made, and on a voter those of the other voters."""
+    """The join tokens created by this node and, on a voter, by the other voters."""
 
     file_name = "join-tokens.json"
     versions = (1,)
     kind = "join token"
-    remedy = "move the file away: the tokens in it are void then, and new ones can be made"
+    remedy = "move the file elsewhere, which invalidates its tokens, and create new ones"
 
     def __init__(self, directory: DataDirectory, *, now: Callable[[], float] = time.time) -> None:
         super().__init__(directory, now=now)
         self._guesses: dict[str, int] = {}
 
     def authenticate(self, secret: str) -> Principal:
-        """The holder of *secret*. A used token passes: its key may repeat its request, which
-        :meth:`claim_blocking` decides. Costs a ``stat``, and a read when the file has changed.
+        """Return the principal for a join token secret.
+
+        A used token is accepted, because its key may retry; :meth:`claim_blocking` checks that.
+        Costs a ``stat``, plus a read if the file has changed.
 
         Raises:
-          JoinTokenError: it lets nobody in. Only a caller who knows the secret is told why.
+          JoinTokenError: The token is invalid. Only a caller with the secret learns the reason.
         """
         token = self.find(id_of(secret))
         expected = token.hash if token is not None else _NO_HASH
@@ -163,63 +164,59 @@ class JoinTokens(TokenFile[JoinToken]):
             _CHECKS.inc("unknown")
             if token is not None:
                 self._guesses[token.id] = self._guesses.get(token.id, 0) + 1
-            raise _refused("this node has given out no such token")
+            raise _refused("this node did not issue the token")
         if self._guesses.get(token.id, 0) >= GUESSES:
             _CHECKS.inc("guessed")
-            raise _refused(f"somebody has tried {GUESSES} wrong secrets for it, so that it is void")
+            raise _refused(f"the token is locked after {GUESSES} attempts with a wrong secret")
         self._check_alive(token)
         _CHECKS.inc("accepted")
         register_token(secret)
         return Principal("join", token.id, Role.JOIN)
 
     def claim_blocking(self, id: str, node_id: str, key: str) -> JoinToken:
-        """Use the token *id* up for the public key whose hash is *key*, durably, before this
-        returns: of two who come at once one is refused. Again with the same key and node is
-        harmless.
+        """Durably redeem the join token *id* for the public key hash *key*.
+
+        Of two concurrent claims, one fails. Idempotent for the same key and node.
 
         Raises:
-          JoinTokenError: it has expired, was revoked, is for another node, or was used.
-          JoinTokenSharedError: claim it in the shared state, merge the result, and call again.
-          StorageFailedError: that it was used cannot be kept; it was not.
+          JoinTokenError: The token is expired, revoked, used, or for another node.
+          JoinTokenSharedError: Claim it in the cluster state, merge the result, and call again.
+          StorageFailedError: The claim could not be saved; the token is still unused.
         """
         with self._changing() as tokens:
             token = tokens.get(id)
             if token is None:
-                raise _refused("this node has given out no such token")
+                raise _refused("this node did not issue the token")
             claimed = self.claimed(token, node_id, key)
             if claimed != token:
                 if token.published:
                     raise JoinTokenSharedError(
-                        "the join token is refused",
-                        why="other voters accept it too, and this node cannot ask them whether it "
-                        "was used",
-                        remedy="join by way of a voter, or make a new token on this node",
+                        "join token rejected",
+                        why="other voters accept the token too, and this node cannot check whether it was used there",
+                        remedy="join through a voter, or create a new token on this node",
                     )
                 self._save({**tokens, id: claimed})
             return claimed
 
     def claimed(self, token: JoinToken, node_id: str, key: str) -> JoinToken:
-        """*token* once it is used for *key*. Raises JoinTokenError as :meth:`claim_blocking`."""
+        """Return a copy of *token* marked as used by *key*. Raises like :meth:`claim_blocking`."""
         self._check_alive(token)
         if token.node_id is not None and token.node_id != node_id:
             raise _refused(
-                f"it is for node {token.node_id}, and node {node_id} asks",
-                f"if this host was reinstalled, set system.node_id to {token.node_id} and join with "
-                "an empty data directory; else make one for this node: `novacron token create "
-                f"--role node --node-id {node_id}`",
+                f"the token is for node {token.node_id}, but was presented by node {node_id}",
+                f"if this host was reinstalled, set system.node_id to {token.node_id} and join with an empty data directory; otherwise create a token for this node: `novacron token create --role node --node-id {node_id}`",
             )
         if token.used is None:
             return token._replace(used=self._now(), used_by=node_id, used_key=key)
         if hmac.compare_digest(token.used_key, key) and token.used_by == node_id:
             return token
         raise _refused(
-            f"it was used already, by node {token.used_by} at {documents.to_text(token.used)}",
-            "make another one; if that node is none of yours, take its certificate away: "
-            f"`novacron certificate revoke {token.used_by}`",
+            f"the token was already used by node {token.used_by} at {documents.to_text(token.used)}",
+            f"create a new token; if you do not recognize that node, revoke its certificate: `novacron certificate revoke {token.used_by}`",
         )
 
     def merge_blocking(self, shared: Iterable[JoinToken]) -> dict[str, JoinToken]:
-        """Merge the records of the shared state into the file; returns the tokens worth keeping."""
+        """Merge join tokens from the cluster state into the file; return those still retained."""
         horizon = self._now() - KEEP_DEAD
         with self._changing() as before:
             tokens = dict(before)
@@ -232,7 +229,7 @@ class JoinTokens(TokenFile[JoinToken]):
             return {id: token for id, token in tokens.items() if token.expires > horizon}
 
     def begin_publishing_blocking(self, id: str) -> None:
-        """Note that other nodes may know the token from now on."""
+        """Mark a join token as possibly known to other nodes."""
         with self._changing() as tokens:
             token = tokens.get(id)
             if token is not None and not token.published:
@@ -242,12 +239,11 @@ class JoinTokens(TokenFile[JoinToken]):
         now = self._now()
         if token.revoked is not None:
             _CHECKS.inc("revoked")
-            raise _refused(f"it was revoked at {documents.to_text(token.revoked)}")
+            raise _refused(f"the token was revoked at {documents.to_text(token.revoked)}")
         if now >= token.expires:
             _CHECKS.inc("expired")
             raise _refused(
-                f"it expired at {documents.to_text(token.expires)}, and the clock of the "
-                f"authority's node says {documents.to_text(now)}",
+                f"the token expired at {documents.to_text(token.expires)}; the time on the issuing node is {documents.to_text(now)}",
             )
 
     def create_blocking(
@@ -257,25 +253,25 @@ class JoinTokens(TokenFile[JoinToken]):
         node_id: str | None = None,
         node_name: str = "",
     ) -> CreatedToken:
-        """Make a token. Raises TokenInvalidError for an argument, TokenLimitError for too many."""
+        """Create and store a join token. Raises TokenInvalidError or TokenLimitError."""
         name, ttl = name or node_name or "a node", DEFAULT_TTL if ttl is None else ttl
         check_name(name)
         if not 1 <= ttl <= LONGEST_TTL:
             raise TokenInvalidError(
-                "cannot make the join token",
-                why="its time to live is not between 1 second and 30 days",
-                remedy="choose minutes: it is needed once",
+                "cannot create the join token",
+                why="the TTL must be between 1 second and 30 days",
+                remedy="choose a TTL of a few minutes; the token is used only once",
             )
         if node_id is not None and UUID.fullmatch(node_id) is None:
             raise TokenInvalidError(
-                "cannot make the join token",
-                why=f"{node_id[:64]!r} is no node's id",
-                remedy="give the UUID in the other node's identity.json, or none for any node",
+                "cannot create the join token",
+                why=f"invalid node id {node_id[:64]!r}",
+                remedy="use the UUID in the joining node's identity.json, or omit the id to allow any node",
             )
         if node_name and re.fullmatch(NODE_NAME, node_name) is None:
             raise TokenInvalidError(
-                "cannot make the join token",
-                why=f"{node_name[:64]!r} is no node name",
+                "cannot create the join token",
+                why=f"invalid node name {node_name[:64]!r}",
                 remedy="use 1 to 63 letters, digits, dots, hyphens and underscores",
             )
         created, now = mint(JOIN_PREFIX), self._now()
@@ -284,7 +280,7 @@ class JoinTokens(TokenFile[JoinToken]):
         return created
 
     def void_before_blocking(self, moment: float) -> int:
-        """Revoke the usable tokens that were made before *moment*; returns how many."""
+        """Revoke the active join tokens created before *moment*, and return their count."""
         with self._changing() as tokens:
             now = self._now()
             voided = {
@@ -301,7 +297,7 @@ class JoinTokens(TokenFile[JoinToken]):
         try:
             return tokens if documents.stamp(self.path) == stamp else self._load() or {}
         except SecurityError:
-            # While the file cannot be read nobody joins; making the next token reports why.
+            # Fail closed while the file is unreadable; the next token creation reports why.
             return {}
 
     def _decode(self, entry: Any) -> JoinToken:
@@ -313,10 +309,10 @@ class JoinTokens(TokenFile[JoinToken]):
 
 
 def id_of(secret: str) -> str | None:
-    """The id in a token as it is sent; None if it has another form."""
+    """Return the id part of a join token secret, or None if it is malformed."""
     shaped = _SECRET.fullmatch(secret)
     return shaped[1] if shaped else None
 
 
 def _refused(why: str, remedy: str = NEW_TOKEN) -> JoinTokenError:
-    return JoinTokenError("the join token is refused", why=why, remedy=remedy)
+    return JoinTokenError("join token rejected", why=why, remedy=remedy)

@@ -1,9 +1,8 @@
-"""TLS material that the authority of another node has issued to this one.
+"""TLS material issued to this node by the cluster it joined.
 
-``pki/node.pem`` holds key and certificate, as with an authority of one's own; ``pki/ca.pem`` is the
-authority that was found behind the join token; ``pki/joined.json`` says since when and from where.
-It is renewed by asking a peer while the node runs (:mod:`novacron.cluster.trust`); once it has expired no
-peer listens any more, and the node has to join again.
+``pki/node.pem`` holds the key and certificate, ``pki/ca.pem`` the CA pinned by the join token, and
+``pki/joined.json`` the time and source of the join. A peer renews the certificate while the node
+runs (:mod:`novacron.cluster.trust`); once it has expired, peers reject the node and it must rejoin.
 """
 
 from __future__ import annotations
@@ -27,30 +26,26 @@ from novacron.security.storage import held, read_document, read_file, read_recor
 if TYPE_CHECKING:
     from novacron.security.pki.issuer import Grant, Issuer
 
-JOIN_AGAIN = (
-    "join again: make a token on a voter with `novacron token create --role node "
-    "--node-id {node_id}`, then `novacron join HOST:PORT --token …` here; see the runbook "
-    "join-refused"
-)
+JOIN_AGAIN = "rejoin: create a token on a voter with `novacron token create --role node --node-id {node_id}`, then run `novacron join HOST:PORT --token …` here; see the runbook join-refused"
 
 
 class Joined(Record):
     """The content of ``joined.json``."""
 
     authority: str
-    """Hash of the authority's key that the join token named."""
+    """The CA key hash from the join token."""
     since: float
     """Seconds since the epoch."""
     source: str
-    """``host:port`` of the REST interface that answered."""
+    """``host:port`` of the REST API that granted the join."""
     left_out: tuple[str, ...]
-    """Names that were asked for and are another node's; asking again would change nothing."""
+    """Requested names that belong to another node, and are not requested again."""
     names: tuple[str, ...] = ()
-    """Names beyond those of the configuration, from ``novacron join --names``."""
+    """Additional names from ``novacron join --names``."""
     token: str = ""
-    """Id of the join token: the same command once more has nothing left to do."""
+    """The join token's id, so that repeating the command is a no-op."""
     peer: str = ""
-    """``host:port`` of the peer listener of the authority's node; empty where it did not say."""
+    """``host:port`` of the issuing node's peer listener; empty if unknown."""
     node_name: str = ""
     """The name that the join token was bound to."""
 
@@ -59,11 +54,7 @@ class Joined(Record):
 
 
 def read_joined(directory: DataDirectory) -> Joined | None:
-    """
-    Raises:
-      CertificateError: the file is damaged.
-      StorageFailedError: it cannot be read.
-    """
+    """Read ``joined.json``, or return None if absent. Raises CertificateError if corrupt."""
     path = directory.pki / "joined.json"
     try:
         body = read_document(path)
@@ -72,7 +63,7 @@ def read_joined(directory: DataDirectory) -> Joined | None:
         raise CertificateError(
             f"cannot read {path}",
             why=str(exc),
-            remedy="restore it from a backup, or join again",
+            remedy="restore the file from a backup, or rejoin the cluster",
         ) from exc
 
 
@@ -90,40 +81,41 @@ class JoinedMaterial(MaterialSource):
     ) -> None:
         super().__init__(directory, settings, node_id, now)
         more = map(canonical_name, joined.names)
-        # No more than a request can ask for: what is missing is asked for again at once.
+        # Cap at the CSR limit: missing names would trigger an immediate renewal.
         self.wanted = tuple(dict.fromkeys((*names, *more)))[:MOST_NAMES]
         self.joined = joined
 
     def material(self, *, force: bool = False) -> Material:
-        """
+        """Load and verify the certificate issued by the cluster.
+
         Raises:
-          NotAuthorityError: with *force*; only a peer can issue.
-          CertificateError: it cannot be used.
+          NotAuthorityError: *force* is set; only a peer can issue.
+          CertificateError: The certificate is unusable.
         """
         if force:
             raise NotAuthorityError(
-                "this node cannot issue its certificate",
-                why="it has joined the authority of another node",
-                remedy="ask for a new one with `novacron certificate renew` while the node runs",
+                "this node cannot issue its own certificate",
+                why="the node joined another node's CA",
+                remedy="request a new certificate with `novacron certificate renew` while the node is running",
             )
         data, ca_data = self._read(self.path), self._read(self.authority_path)
         found = self._recorded(data, ca_data) or self._examine(data, ca_data)
         warning = ""
         if self.now() > found.not_after - self._window(found) / 2:
-            # Half of the time to renew it has passed, and nobody would.
-            warning = (
-                f"The node's certificate expires at {documents.to_text(found.not_after)}, and no peer "
-                "has renewed it yet: a node with the CA key has to be reached, by way of network.seeds."
-            )
+            # Half of the renewal window has passed without a renewal.
+            warning = f"The node's certificate expires at {documents.to_text(found.not_after)} and has not been renewed: make sure that a node with the CA key is reachable through network.seeds."
         self._warn_of_expiry(warning)
         return found
 
     def due(self, material: Material) -> float:
-        """When a new certificate is to be asked for, in seconds since the epoch; at once where
-        names are missing, another authority issues by now, or a voter's is not valid yet. The window
-        is counted from the certificate's own validity, which is the authority's to choose."""
+        """Return when to renew the certificate, in seconds since the epoch; 0 for immediately.
+
+        Renewal is immediate if names are missing, the CA was rotated, or a voter's certificate is
+        not yet valid. The window depends on the certificate's own validity period, which the CA
+        chooses.
+        """
         missing = set(self.wanted) - set(material.names) - set(self.joined.left_out)
-        # Only with the CA key: a peer renews no certificate that is not valid by its own clock.
+        # Needs the CA key: a peer will not renew a certificate that it considers invalid.
         early = self.now() < material.not_before and key_files.copies(self.directory)
         if missing or early or material.issuer != material.authorities[0]:
             return 0.0
@@ -136,13 +128,14 @@ class JoinedMaterial(MaterialSource):
         if (data := read_file(path)) is None:
             raise CertificateError(
                 f"cannot find {path}",
-                why="this node has joined a cluster, and the file it got then is gone",
-                remedy="restore it from a backup, or " + JOIN_AGAIN.format(node_id=self.node_id),
+                why="this node joined a cluster, but the file it received is missing",
+                remedy="restore the file from a backup, or "
+                + JOIN_AGAIN.format(node_id=self.node_id),
             )
         return data
 
     def _trusted(self, ca_data: bytes = b"") -> tuple[list[Any], trust_bundle.TrustBundle | None]:
-        """The authorities' certificates and the trust bundle in *ca_data*, by default in the file."""
+        """Parse the CA certificates and trust bundle from *ca_data*, or else from the CA file."""
         from novacron.security.pki.inspection import load_certificates
 
         ca_data, where = ca_data or self._read(self.authority_path), str(self.authority_path)
@@ -151,17 +144,15 @@ class JoinedMaterial(MaterialSource):
     def _examine(self, data: bytes, ca_data: bytes) -> Material:
         from novacron.security.pki.inspection import load_certificates
 
-        read_secret_file(self.path, key="system.data_dir")  # refuses a key that others can read
+        # rejects a key that other users can read
+        read_secret_file(self.path, key="system.data_dir")
         roots, bundle = self._trusted(ca_data)
         try:
             check_granted(data, data, roots, self.node_id, str(self.path), self.now())
         except CertificateError as exc:
             why, issuer = exc.why, load_certificates(data, str(self.path))[0].issuer
             if bundle is not None and bundle.former and issuer == roots[0].subject:
-                why += (
-                    f": the cluster's authority was replaced, by {documents.to_text(bundle.made)}, "
-                    "before this node had a certificate of the new one"
-                )
+                why += f": the cluster CA was rotated (as of {documents.to_text(bundle.made)}) before this node got a certificate from the new CA"
             remedy = JOIN_AGAIN.format(node_id=self.node_id)
             if key_files.copies(self.directory):
                 remedy = f"run `novacron certificate renew` here, or {remedy}"
@@ -170,18 +161,18 @@ class JoinedMaterial(MaterialSource):
         return self._record(data, ca_data)
 
     def install(self, key: bytes, certificate: bytes) -> None:
-        """Replace the node's key and certificate (PEM), which were just granted, durably.
+        """Verify and durably install a newly issued PEM key and certificate.
 
         Raises:
-          CertificateError, ClockSetBackError: they do not fit; what was there stays.
-          StorageFailedError: the disk refuses; what was there stays.
+          CertificateError, ClockSetBackError: Verification failed; nothing was changed.
+          StorageFailedError: The write failed; nothing was changed.
         """
         from novacron.security.pki.inspection import as_pem, is_handover, issued_by
 
         (roots, bundle), where = self._trusted(), "the new certificate"
         granted, *chain = check_granted(certificate, key, roots, self.node_id, where, self.now())
-        # The authority that signed the handover may be gone; then the trust bundle, which was
-        # signed by both, holds it. A false one would have old peers refuse this node.
+        # If the CA that signed the handover is retired, the trust bundle, signed by both CAs,
+        # vouches for it. A forged handover would make outdated peers reject this node.
         handover = bundle.handover.encode() if bundle is not None else b""
         shown = [
             each
@@ -190,14 +181,14 @@ class JoinedMaterial(MaterialSource):
             and (as_pem(each) == handover or issued_by(each, roots, (), self.now()))
         ]
         register(key)
-        # Written from the parsed certificates, not from the peer's text: that may hold more, which
-        # the checks pass over and TLS does not.
+        # Re-encode the parsed certificates: the peer's text may contain extra data that the checks
+        # ignore but TLS does not.
         write_file(self.path, key + b"".join(map(as_pem, (granted, *shown))))
 
     def renew_with(self, issuer: Issuer) -> Grant:
-        """Replace the certificate by means of this voter's copy of the CA key.
+        """Renew this voter's certificate with its own copy of the CA key.
 
-        Raises as :meth:`Issuer.renew` and :meth:`install`.
+        Raises like :meth:`Issuer.renew` and :meth:`install`.
         """
         key, grant = issuer.renew_own(self.wanted)
         self.install(key, grant.certificate.encode())
@@ -206,22 +197,17 @@ class JoinedMaterial(MaterialSource):
         return grant
 
     def leave_out(self, names: Sequence[str]) -> None:
-        """Remember that *names* are another node's, so that they are not asked for again and again.
-
-        Raises:
-          StorageFailedError: the disk refuses.
-        """
+        """Record that *names* belong to another node, so that they are not requested again."""
         joined = self.joined._replace(left_out=tuple(names))
         write_file(self.directory.pki / "joined.json", joined.encode())
         self.joined = joined
 
     def install_bundle(self, data: bytes) -> bool:
-        """Take over the signed trust bundle in *data*, durably, if it
-        is newer than the present one; returns whether it was.
+        """Verify a trust bundle and durably install it if newer; return whether it was installed.
 
         Raises:
-          TrustBundleError: it is not to be believed; what was there stays.
-          CertificateError, StorageFailedError: as :meth:`install`.
+          TrustBundleError: The bundle is invalid; nothing was changed.
+          CertificateError, StorageFailedError: As for :meth:`install`.
         """
         from novacron.security.pki.inspection import authority_hash
 
@@ -236,15 +222,13 @@ class JoinedMaterial(MaterialSource):
         return True
 
     def install_authority(self, data: bytes) -> bool:
-        """Take over a renewed certificate of the authority (PEM): the same key, a later end. Returns
-        whether it is one. Once there is a bundle that lists the authorities, that alone counts.
+        """Install a renewed PEM CA certificate (same key, later expiry); return whether it was one.
 
-        Raises:
-          CertificateError, StorageFailedError: as :meth:`install`.
+        Ignored once a trust bundle exists. Raises like :meth:`install`.
         """
         from novacron.security.pki import inspection
 
-        where = "the authority's new certificate"
+        where = "the renewed CA certificate"
         present, bundle = self._trusted()
         offered = inspection.load_certificates(data, where)
         if bundle is not None or len(offered) != 1 or len(present) != 1 or offered[0] == present[0]:
@@ -253,10 +237,11 @@ class JoinedMaterial(MaterialSource):
         same_key = inspection.key_hash(new.public_key()) == inspection.key_hash(old.public_key())
         if not same_key or new.subject != old.subject or not inspection.is_authority(new):
             raise CertificateError(
-                f"refusing {where}", why="it is not of the authority that this node has joined"
+                f"refusing {where}",
+                why="the certificate does not belong to the CA that this node joined",
             )
         inspection.check_dates(new, where, "", self.now())
-        # A self-signature proves that the holder of the key made it, and not who relays it.
+        # The self-signature proves that the key holder created it, not the relaying peer.
         inspection.check_chain([new], [new], where, "", self.now())
         if new.not_valid_after_utc <= old.not_valid_after_utc:
             return False
@@ -267,11 +252,9 @@ class JoinedMaterial(MaterialSource):
 def check_granted(
     certificate: bytes, key: bytes, roots: Sequence[Any], node_id: str, where: str, now: float
 ) -> list[Any]:
-    """The chain in the PEM text, if its first certificate is for *node_id* and the private
-    *key*, issued by one of *roots*.
+    """Verify an issued PEM certificate against *node_id*, *key* and *roots*; return its chain.
 
-    Raises:
-      CertificateError, ClockSetBackError: it is not; says in what.
+    Raises CertificateError or ClockSetBackError if a check fails.
     """
     from novacron.security.pki import inspection
 

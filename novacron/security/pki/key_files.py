@@ -1,4 +1,4 @@
-"""The files with a voter's copies of the CA key. Imports no X.509, so that any node may look."""
+"""The files that hold a voter's copies of the CA key. Does not import X.509."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def copies(directory: DataDirectory) -> list[Path]:
 
 
 def remove_copies(directory: DataDirectory, *, keep: Iterable[str] = ()) -> None:
-    """Delete all copies but those of the authorities *keep*. Raises StorageFailedError."""
+    """Delete all CA key copies except those with a hash in *keep*. Raises StorageFailedError."""
     kept = {copy_path(directory, hash) for hash in keep}
     for path in copies(directory):
         if path not in kept:

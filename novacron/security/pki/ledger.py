@@ -1,7 +1,7 @@
-"""The ledger of the certificates that an authority has issued and revoked: ``pki/issued.json``.
+"""The ledger of issued and revoked certificates: ``pki/issued.json``.
 
-By it a node's id stays one node's, a repeated request gets the certificate it got before, and what
-was issued can be revoked. The first node's own certificate is in it once the cluster has voters.
+It keeps node ids unique, makes repeated requests idempotent, and enables revocation. It includes
+the first node's own certificate once the cluster has voters.
 """
 
 from __future__ import annotations
@@ -18,11 +18,11 @@ from novacron.security.errors import CertificateError
 from novacron.security.storage import held, read_document, read_record, write_document
 
 KEEP_EXPIRED = 30 * 86400.0
-"""Seconds an entry outlives its certificate, so that an operator still finds it."""
+"""How long an entry stays listed after its certificate expires."""
 
 
 class Issued(Record):
-    """One certificate. Times are seconds since the epoch."""
+    """The ledger entry for one certificate. Times are seconds since the epoch."""
 
     serial: str
     node_id: str
@@ -38,12 +38,11 @@ class Issued(Record):
     revoked: float | None = None
     reason: str = ""
     authority: str = ""
-    """Hash of the key that has issued it; empty where that was the cluster's first, before it could be
-    replaced."""
+    """The issuing CA's key hash; empty in old entries, meaning the cluster's first CA."""
     node_name: str = ""
     """The name that the join token was bound to; renewals keep it."""
     holder: bool = False
-    """Whether it says that its node holds the CA key."""
+    """Whether the certificate marks its node as a holder of the CA key."""
     node_revoked: bool = False
     """Whether the whole node was revoked, and not only this certificate."""
 
@@ -58,11 +57,7 @@ class Issued(Record):
         return "replaced" if self.authority in former else "valid"
 
     def describe(self, now: float, former: Collection[str] = ()) -> dict[str, Any]:
-        """For people and the API.
-
-        Args:
-          former: authorities that are trusted no more, as :attr:`authority` names them.
-        """
+        """Return the entry for display; *former* holds the key hashes of retired CAs."""
         return {
             "serial": self.serial,
             "node_id": self.node_id,
@@ -78,14 +73,17 @@ class Issued(Record):
 
 
 def key_holders(entries: Sequence[Issued], now: float) -> set[str]:
-    """Ids of the nodes whose newest valid certificate says that they hold the CA key."""
+    """Return the ids of the nodes whose newest valid certificate marks them as CA key holders."""
     newest = {entry.node_id: entry for entry in entries if entry.live(now)}
     return {node_id for node_id, entry in newest.items() if entry.holder}
 
 
 def worth_keeping(entries: Collection[Issued], now: float) -> list[Issued]:
-    """Without those that have long expired. A revoked node's rejoin stays as long as its revocation,
-    which would otherwise apply to its renewals again."""
+    """Return the ledger entries without those past their retention period.
+
+    A revoked node's rejoin entry is retained as long as the revocation, which would otherwise apply
+    to its renewals again.
+    """
     horizon = now - KEEP_EXPIRED
     revoked = {one.node_id for one in entries if one.node_revoked and one.not_after > horizon}
     return [
@@ -96,7 +94,7 @@ def worth_keeping(entries: Collection[Issued], now: float) -> list[Issued]:
 
 
 class Ledger:
-    """Every method blocks on the disk."""
+    """The file of issued and revoked certificates. All methods block."""
 
     def __init__(self, directory: DataDirectory, *, now: Callable[[], float] = time.time) -> None:
         self.path = directory.pki / "issued.json"
@@ -105,7 +103,7 @@ class Ledger:
 
     @contextlib.contextmanager
     def changing(self) -> Iterator[list[Issued]]:
-        """Lock the ledger and yield its entries; hand changes to :meth:`write`.
+        """Lock the ledger and yield its entries; save changes with :meth:`write`.
 
         Raises as :meth:`read`, and LockedError.
         """
@@ -113,29 +111,25 @@ class Ledger:
             yield self.read()
 
     def read(self) -> list[Issued]:
-        """Oldest first.
+        """Return the ledger entries, oldest first.
 
         Raises:
-          CertificateError: it is damaged.
-          StorageFailedError: it cannot be read.
+          CertificateError: The ledger is corrupt.
+          StorageFailedError: The ledger cannot be read.
         """
         try:
             entries = (read_document(self.path, 1) or {}).get("issued", ())
             # Older releases wrote fewer fields.
             return [read_record(Issued, {**Issued._defaults, **entry}) for entry in entries]
         except (ValueError, TypeError) as exc:
-            # Going on without would give a node's id away a second time.
+            # Continuing without the ledger could issue a node id twice.
             raise CertificateError(
                 f"cannot read the list of issued certificates {self.path}",
                 why=str(exc),
-                remedy="restore it from a backup; without one, move it away: ids of nodes are then "
-                "no longer protected from being joined a second time",
+                remedy="restore the file from a backup; otherwise move it elsewhere, after which duplicate node ids are no longer detected",
             ) from exc
 
     def write(self, entries: Sequence[Issued]) -> None:
-        """
-        Raises:
-          StorageFailedError: it is as it was.
-        """
+        """Prune and save the ledger entries. On StorageFailedError, the file is unchanged."""
         kept = [entry._asdict() for entry in worth_keeping(entries, self._now())]
         write_document(self.path, {"version": 1, "issued": kept})

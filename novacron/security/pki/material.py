@@ -1,10 +1,9 @@
-"""The files TLS is made of: this node's certificate, its key, and the authority that is trusted.
+"""TLS material: this node's certificate, its private key, and the trusted CA.
 
-Three sources: the node's own authority, whose certificates are issued and renewed here, that of a
-node it has joined, and files from outside; the last two are only checked. Checking takes an X.509 library whose import costs more than
-everything else a boot does here. So what was checked is remembered by digest in
-``pki/verified.json``: while the files are the same, only the dates are looked at again. That record
-protects nothing: who can write it can write the key beside it.
+It comes from the node's own CA, from a joined cluster, or from external files; the last two are
+only verified. Importing X.509 costs more than the rest of this component's boot, so verification
+results are cached by digest in ``pki/verified.json``, and unchanged files only have their validity
+period checked. The cache needs no protection: anyone who can write it can also write the key.
 """
 
 from __future__ import annotations
@@ -30,17 +29,16 @@ _TIMES = ("not_before", "not_after", "ca_not_after")
 
 
 class Material(Record):
-    """Checked files, and what the certificate says. Times are seconds since the epoch."""
+    """Verified TLS files and their certificate's fields. Times are seconds since the epoch."""
 
     certificate: Path
     private_key: Path
     authority: Path
     node_id: str
     trusted: tuple[bytes, bytes]
-    """The authority's and the node's certificates as they were checked, without the key: a file that
-    is replaced does not count before it was checked, too."""
+    """The CA and node certificates as verified, so a replaced file is not trusted unchecked."""
     bundle: TrustBundle | None
-    """None in a cluster whose authority was never replaced."""
+    """None if the CA has never been rotated."""
     digest: str
     serial: str
     not_before: float
@@ -48,9 +46,9 @@ class Material(Record):
     ca_not_after: float
     names: tuple[str, ...]
     authorities: tuple[str, ...]
-    """The hash of each trusted root's key, the one that issues first."""
+    """The key hash of each trusted CA, the issuer first."""
     issuer: str
-    """The hash of the key that has issued the certificate."""
+    """The key hash of the CA that issued the certificate."""
 
     @property
     def roots_number(self) -> int:
@@ -79,24 +77,24 @@ class MaterialSource(ABC):
         self._record_path = directory.pki / "verified.json"
         self.renew_before = settings.renew_before_days * _DAY
         self.warnings: list[str] = []
-        """Sentences for the operator that :meth:`material` has added."""
+        """Operator warnings added by :meth:`material`."""
         self.expiry_warning = ""
-        """The one among them that holds until the certificate is replaced."""
+        """The warning that stays active until the certificate is replaced."""
 
     @abstractmethod
     def material(self, *, force: bool = False) -> Material:
-        """Usable material; with *force*, newly issued where that is possible."""
+        """Return valid TLS material; with *force*, issue a new certificate if possible."""
 
     def close(self) -> None:  # noqa: B027
         """Release what :meth:`material` has opened; most sources open nothing."""
 
     def _warn_of_expiry(self, warning: str) -> None:
-        """*warning* is empty where the certificate has time enough."""
+        """Set the certificate expiry warning, or clear it if *warning* is empty."""
         self.expiry_warning = warning
         if warning:
             self.warnings.append(warning)
 
-    # --- The record of what was checked ---------------------------------------------------------
+    # --- Verification cache ---------------------------------------------------------------------
 
     def _digest(self, *parts: bytes) -> str:
         sum = hashlib.sha256()
@@ -106,19 +104,19 @@ class MaterialSource(ABC):
         return sum.hexdigest()
 
     def _recorded(self, data: bytes, ca_data: bytes, *key: bytes) -> Material | None:
-        """The result of an earlier check of the same bytes, if the certificate is valid now."""
+        """Return the cached verification result for these files, if the certificate is valid now."""
         try:
             body = documents.decode(self._record_path.read_bytes())
             if body["digest"] != self._digest(data, ca_data, *key):
                 return None
             found = self._material(body, data, ca_data)
         except (OSError, ValueError, KeyError):
-            # Lost, damaged or of an older release: the files are checked and recorded anew.
+            # Missing, corrupt or from an older release: verify the files again.
             return None
         return found if found.not_before <= self.now() < found.not_after else None
 
     def _record(self, data: bytes, ca_data: bytes, *key: bytes) -> Material:
-        """Remember that these bytes have passed every check."""
+        """Cache that these files passed verification, and return their material."""
         from novacron.security.pki import inspection
 
         own, *chain = inspection.load_certificates(without_key(data), str(self.path))
@@ -137,7 +135,7 @@ class MaterialSource(ABC):
         }
         material = self._material(body, data, ca_data)
         with disk_errors("write", self._record_path):
-            # Worth no wait for the disk: lost in a power cut, it is found out once more.
+            # No fsync: a cache lost in a power failure is rebuilt.
             write_atomically(self._record_path, documents.encode(body))
         return material
 
@@ -155,6 +153,6 @@ class MaterialSource(ABC):
 
 
 def without_key(data: bytes) -> bytes:
-    """The certificates in a PEM text that may hold a key before them."""
+    """Return the certificates in PEM *data*, without any private key."""
     _, begin, rest = data.partition(b"-----BEGIN CERTIFICATE-----")
     return (begin + rest).partition(b"-----BEGIN PRIVATE KEY")[0]

@@ -8,17 +8,17 @@ import socket
 from novacron.address import host_of, is_wildcard
 
 MOST_NAMES = 16
-"""Names in one certificate that another node's authority issues."""
+"""Subject alternative names per certificate issued to another node."""
 
 LOOPBACK = ("localhost", "127.0.0.1", "::1")
-"""Names that every node may have: each means itself by them."""
+"""Names that every node's certificate may contain."""
 
 
 def certificate_names(*addresses: str | None) -> tuple[str, ...]:
-    """Names for the *addresses* a node listens on or advertises (with or without a port).
+    """Return the certificate names for a node's listen and advertise *addresses*.
 
-    Loopback is always among them: who is on the machine may use it. The address of all interfaces
-    stands for the host name, since which addresses a machine has changes while the node runs.
+    Loopback is always included, for local clients. A wildcard address maps to the host name,
+    because a host's addresses can change at run time.
     """
     names = list(LOOPBACK)
     for address in addresses:
@@ -30,20 +30,19 @@ def certificate_names(*addresses: str | None) -> tuple[str, ...]:
 
 
 def canonical_name(text: str) -> str:
-    """The host name or address *text* as it stands in a certificate: a name that is compared with
-    that in another spelling would be missing for ever."""
+    """Normalize a host name or IP address to its certificate form, so that names compare equal."""
     try:
         address = ipaddress.ip_address(text)
     except ValueError:
         return text.rstrip(".").lower()
     if isinstance(address, ipaddress.IPv6Address):
-        # Without a zone, which a certificate has no place for.
+        # Drop the zone id, which a certificate cannot hold.
         mapped = address.ipv4_mapped
         return str(mapped if mapped is not None else ipaddress.IPv6Address(int(address)))
     return str(address)
 
 
 def is_usable(name: str) -> bool:
-    """Whether a certificate can hold it."""
-    # A name that is not ASCII would have to be IDNA; X.509 libraries refuse it as it is.
+    """Return whether *name* can be used as a subject alternative name."""
+    # X.509 libraries reject non-ASCII names unless they are IDNA-encoded.
     return bool(name) and name.isascii() and len(name) <= 253 and " " not in name

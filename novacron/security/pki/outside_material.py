@@ -1,4 +1,4 @@
-"""TLS material that was issued elsewhere."""
+"""TLS material issued by an external CA."""
 
 from __future__ import annotations
 
@@ -29,26 +29,22 @@ class OutsideMaterial(MaterialSource):
             found = self._record(*files)
         warning = ""
         if self.now() > found.not_after - self.renew_before:
-            warning = (
-                f"The certificate {self.path} expires at {documents.to_text(found.not_after)}; "
-                "replace the file, the node takes the new one without a restart."
-            )
+            warning = f"The certificate {self.path} expires at {documents.to_text(found.not_after)}; replace the file, and the node will reload it without a restart."
         self._warn_of_expiry(warning)
         key_path = self._key_path(self.settings.private_key or "", files[2], found.digest)
         return found._replace(private_key=key_path)
 
     def check(self) -> None:
-        """Raise what :meth:`material` would raise, and change nothing."""
+        """Verify the external certificate files without changing anything."""
         self._examine(*self._read_files())
 
     def _read_files(self) -> tuple[bytes, bytes, bytes]:
         names = ("ca_certificate", "certificate", "private_key")
         if missing := [name for name in names if not getattr(self.settings, name)]:
             raise CertificateError(
-                "cannot use certificates from outside",
-                why=f"of the three settings they need, {' and '.join(missing)} "
-                f"{'is' if len(missing) == 1 else 'are'} not set",
-                remedy="set all three, or none for the node's own authority",
+                "cannot use external certificates",
+                why=f"all three settings are required, but {' and '.join(missing)} {'is' if len(missing) == 1 else 'are'} not set",
+                remedy="set ca_certificate, certificate and private_key, or none of them to use the built-in CA",
                 key=f"security.{missing[0]}",
             )
         return (
@@ -58,7 +54,7 @@ class OutsideMaterial(MaterialSource):
         )
 
     def _examine(self, data: bytes, ca_data: bytes, key_data: bytes) -> None:
-        """Raise unless certificate, authorities and key fit each other and the node."""
+        """Raise unless the certificate, CA, private key and node id all match."""
         from novacron.security.pki import inspection
 
         where, authority, key = str(self.path), str(self.authority_path), "security.certificate"
@@ -82,7 +78,7 @@ class OutsideMaterial(MaterialSource):
             if path.read_bytes() == data:
                 return path
         if digest != self._descriptor_digest:
-            # OpenSSL takes keys from files alone. This one has no name and never touches a disk.
+            # OpenSSL reads keys only from files; a memfd keeps this one off the disk.
             descriptor = memfd_create("novacron-key")
             os.write(descriptor, data)
             self.close()
@@ -101,8 +97,8 @@ def _read(path: Path, key: str) -> bytes:
         if as_utf8(data) != data:
             raise CertificateError(
                 f"cannot use the certificate {path}",
-                why="it begins with a byte order mark or is in UTF-16, which OpenSSL cannot read",
-                remedy="save it as UTF-8 without a mark (in Notepad, “UTF-8” and not “UTF-8 with BOM”)",
+                why="the file has a byte order mark or is UTF-16, which OpenSSL cannot read",
+                remedy="save the file as UTF-8 without a BOM (in Notepad, “UTF-8”, not “UTF-8 with BOM”)",
                 key=key,
             )
         return data
@@ -110,6 +106,6 @@ def _read(path: Path, key: str) -> bytes:
         raise CertificateError(
             f"cannot read the certificate {path}",
             why=dangling_link(path) or exc.strerror or type(exc).__name__,
-            remedy="correct the path, or make the file readable for the user the node runs as",
+            remedy="correct the path, or make the file readable by the node's user",
             key=key,
         ) from exc

@@ -20,8 +20,10 @@ _DAY = 86400.0
 
 
 class OwnMaterial(MaterialSource):
-    """Issued by the node's own authority: ``pki/node.pem`` holds key and certificate, in one file
-    so that a renewal replaces both at once."""
+    """TLS material from the node's own CA.
+
+    ``pki/node.pem`` holds both key and certificate, so that a renewal replaces them atomically.
+    """
 
     kind = "own"
 
@@ -37,7 +39,7 @@ class OwnMaterial(MaterialSource):
         super().__init__(directory, settings, node_id, now)
         self._keyring = keyring
         self.wanted = tuple(names)
-        # A window as long as the validity itself would renew at every look.
+        # A window as long as the validity period would renew at every check.
         self.renew_before = min(
             self.renew_before,
             settings.certificate_days * _DAY / 3,
@@ -46,7 +48,7 @@ class OwnMaterial(MaterialSource):
 
     def material(self, *, force: bool = False) -> Material:
         now = self.now()
-        # What a missing or unreadable file means is found out by the examination.
+        # The slow path handles missing or unreadable files.
         with contextlib.suppress(OSError):
             data = self.path.read_bytes()
             found = None if force else self._recorded(data, self.authority_path.read_bytes())
@@ -61,9 +63,9 @@ class OwnMaterial(MaterialSource):
         return self._examine(now, force)
 
     def backdated(self, present: Material) -> Material:
-        """New material in place of *present*, which is not valid yet since the clock went back.
+        """Reissue a certificate that is not yet valid because the clock went back.
 
-        Nothing tells which of the two times was the wrong one, so it is valid at both.
+        Either time could be the wrong one, so the new certificate is valid at both.
         """
         now = self.now()
         return self._examine(now, True, (present.not_after - now) / _DAY)
@@ -86,10 +88,10 @@ class OwnMaterial(MaterialSource):
         return self._record(data, ca_data)
 
     def _usable(self, data: bytes, roots: Any, bundle: TrustBundle | None, now: float) -> bool:
-        """Whether the certificate on disk stays in use; False has another one issued.
+        """Return whether the certificate on disk can stay in use instead of being reissued.
 
         Raises:
-          CertificateError: it is somebody else's. That is not repaired by overwriting it.
+          CertificateError: It belongs to another node or CA, and must not be overwritten.
         """
         from novacron.security.pki import inspection
 
@@ -100,8 +102,7 @@ class OwnMaterial(MaterialSource):
         except CertificateError as exc:
             aside = self.directory.quarantine(self.path)
             self.warnings.append(
-                f"The node's certificate was damaged ({exc.why}); it lies in {aside} now and a new "
-                "one was issued."
+                f"The node's certificate was corrupt ({exc.why}); it was moved to {aside} and a new one was issued."
             )
             return False
         chosen = own_chain(bundle, now)
@@ -112,14 +113,13 @@ class OwnMaterial(MaterialSource):
             inspection.check_name(chain[0], self.node_id, where, "")
             replaced = bundle is not None and bundle.former and chain[0].issuer == roots[0].subject
             if replaced and not inspection.issued_by(chain[0], roots, (), now):
-                return False  # issued before the authority's key was replaced, which kept the name
+                return False  # issued before a CA rotation, which keeps the subject
             inspection.check_chain(chain, roots, where, "", now)
         except CertificateError as exc:
             raise CertificateError(
                 exc.what,
                 why=exc.why,
-                remedy=f"find out how it came there, then move it away (mv {where} {where}.old); "
-                "the node issues a new one at its next start",
+                remedy=f"find out where the file came from, then move it (mv {where} {where}.old); the node issues a new certificate at its next start",
             ) from exc
         not_after = chain[0].not_valid_after_utc.timestamp()
         names = set(inspection.host_names(chain[0]))
@@ -129,6 +129,6 @@ class OwnMaterial(MaterialSource):
             and inspection.issued_by(chain[0], roots[:1], (), now)
             and data.endswith(chosen)
             and len(chain) == 1 + chosen.count(b"-----BEGIN CERTIFICATE")
-            # One from before nodes could join does not say that this node holds the authority.
+            # Certificates from releases without join support lack the CA holder mark.
             and inspection.holds_authority(chain[0])
         )
