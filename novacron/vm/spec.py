@@ -38,8 +38,7 @@ class Disk(Stored):
     """Unique in the VM: root, data, iso, …; also the serial number that the guest sees."""
     pool: str = "local"
     file: str
-    """Relative to the pool: the active overlay ``machines/ID/root.qcow2``, or an ISO
-    ``images/FILE``."""
+    """Relative to the pool: the active overlay ``machines/ID/root.qcow2``, or ``images/FILE``."""
     format: Literal["qcow2", "raw"] = "qcow2"
     size_bytes: int
     kind: Literal["disk", "cdrom", "seed"] = "disk"
@@ -181,8 +180,7 @@ class VmSpec(Hardware, PolicySettings):
     @field_validator("spec_version")
     @classmethod
     def _keep_only_newer(cls, stated: int) -> int:
-        """Retain only a newer release's version; others are derived and would make equal specs
-        differ."""
+        """Retain only a newer release's version; any other would make equal specs differ."""
         return stated if stated > SPEC_VERSION else FIRST_SPEC_VERSION
 
     @field_serializer("spec_version")

@@ -213,8 +213,7 @@ class Launcher:
             last = answer[-7]
 
     async def forget(self, id: str) -> None:
-        """Drop the record of an exited process. Raises VmNotFoundError, or VmConflictError if
-        alive."""
+        """Drop an exited process's record. Raises VmNotFoundError; VmConflictError if alive."""
         await self._ask("forget", id)
 
     async def kill(self, id: str, number: int, process: Process | None = None) -> None:
