@@ -1,7 +1,7 @@
-"""Images from web servers: few of them are near, and connections break.
+"""Resumable image downloads over HTTP.
 
-http.client blocks, so each piece is fetched in a worker thread; a caller who is cancelled has the
-connection cut, which ends the thread.
+http.client blocks, so each chunk is fetched in a worker thread; cancellation shuts the connection
+down, which ends the thread.
 """
 
 from __future__ import annotations
@@ -26,19 +26,18 @@ from novacron.vm.storage.incoming import LOOK_AFTER, Progress, Received, Writer,
 from novacron.vm.storage.pools import Pool, Pools
 
 SILENCE = 30.0
-"""Seconds without a byte after which a connection counts as broken."""
 TRIES = 5
-"""Connections in a row that may break without bringing anything new."""
+"""Consecutive connections that may fail without delivering new data."""
 MOST_BREAKS = 100
 FIRST_DELAY = 1.0
-"""Seconds before the second try; doubled each time."""
+"""Doubled for each attempt without progress."""
 REDIRECTS = 10
 PIECE = 4 * MIB
 LATER = {408, 425, 429, 500, 502, 503, 504}
 
 
 class Address(Record):
-    """A URL taken apart. Only ``shown`` may be told or stored."""
+    """A parsed URL. Only ``shown`` may be displayed or stored."""
 
     scheme: str
     host: str
@@ -49,12 +48,12 @@ class Address(Record):
 
     @property
     def has_credentials(self) -> bool:
-        """A login, or a query, which may be a signature."""
+        """Whether the URL has a login, or a query, which may be a signature."""
         return bool(self.login) or "?" in self.target
 
 
 def parse(url: str) -> Address:
-    """Raises VmInvalidError: it is no http or https URL."""
+    """Parse a download URL. Raises VmInvalidError unless it is http or https."""
     url = url.strip().strip("<>\"'")
     try:
         parts = urls.parse(url)
@@ -72,19 +71,18 @@ def parse(url: str) -> Address:
 
 
 def _no_url() -> VmInvalidError:
-    # What was given is not repeated: it may hold a password.
+    # The URL is not echoed: it may hold a password.
     return VmInvalidError(
-        "cannot read the URL of the image",
-        why="it does not begin with http:// or https:// and a host, or has a space in it",
-        remedy="give a URL such as https://example.com/debian.qcow2",
+        "invalid image URL",
+        why="the URL must start with http:// or https:// and a host, and contain no spaces",
+        remedy="use a URL such as https://example.com/debian.qcow2",
     )
 
 
 def follow(here: Address, location: str, *, verified: bool) -> Address:
-    """Where a redirect leads. Credentials go along to the same server alone.
+    """Return the target of a redirect. Credentials are passed on only to the same server.
 
-    Raises:
-      VmInvalidError: not to http or https, or out of https where no SHA-256 protects the content.
+    Raises VmInvalidError: it is not HTTP(S), or leaves https without a SHA-256 to verify.
     """
     base = f"{here.scheme}://{_place(here)}{here.target}"
     # Servers send spaces and UTF-8 unescaped, which http.client has read as ISO-8859-1.
@@ -94,14 +92,14 @@ def follow(here: Address, location: str, *, verified: bool) -> Address:
     except (VmInvalidError, ValueError):
         raise VmInvalidError(
             f"cannot download {here.shown}",
-            why="the server redirects to what is neither http nor https",
-            remedy="use the URL of the image itself",
+            why="the server redirects to a URL that is neither http nor https",
+            remedy="use the image's direct URL",
         ) from None
     if here.scheme == "https" and there.scheme == "http" and not verified:
         raise VmInvalidError(
             f"cannot download {here.shown}",
-            why=f"the server redirects to {there.shown}, where anybody on the way could change it",
-            remedy="give the image's SHA-256 too, or use another server",
+            why=f"the server redirects from https to {there.shown}, which is open to tampering",
+            remedy="also pass the image's SHA-256, or use another server",
         )
     if not there.login and there[:3] == here[:3]:
         there = there._replace(login=here.login)
@@ -114,7 +112,7 @@ def _place(address: Address) -> str:
 
 
 class _Broken(Exception):
-    """The connection; trying again may help."""
+    """The connection failed; a retry may help."""
 
     def __init__(self, why: str, remedy: str = "") -> None:
         super().__init__(why)
@@ -122,7 +120,7 @@ class _Broken(Exception):
 
 
 class _Transfer:
-    """One download over as many connections as it takes. All methods but ``cut`` block."""
+    """One download, resumed over as many connections as needed. All methods but ``abort`` block."""
 
     def __init__(self, address: Address, verified: bool) -> None:
         self._start = address
@@ -136,15 +134,15 @@ class _Transfer:
         self._is_cut = False
         self._validator = ""
         self.size = 0
-        """Bytes of the whole file; 0: the server does not tell."""
+        """The file's total bytes; 0 if the server does not report them."""
         self.from_start = True
 
     def connect(self, offset: int) -> Self:
-        """Ask for what comes after *offset*. Sets ``from_start`` where all comes again."""
+        """Request the file from *offset*. Sets ``from_start`` if the server restarts it."""
         try:
             return self._connect(offset)
         finally:
-            if self._is_cut:  # nobody waits for this thread any more
+            if self._is_cut:  # the caller has abandoned this thread
                 self.close()
 
     def _connect(self, offset: int) -> Self:
@@ -157,7 +155,7 @@ class _Transfer:
             here = follow(here, answer.getheader("Location", ""), verified=self._verified)
             self.close()
         else:
-            raise self._refused(f"it redirects more than {REDIRECTS} times", "use another URL")
+            raise self._refused(f"more than {REDIRECTS} redirects", "use another URL")
         self._judge(answer, offset)
         return self
 
@@ -171,7 +169,7 @@ class _Transfer:
                 headers["If-Range"] = self._validator
         self._here = here
         try:
-            # Anew after each redirect, which may lead into or out of no_proxy.
+            # Selected again after each redirect, which may lead into or out of no_proxy.
             self._proxy = proxies.select_for_download(here.scheme, here.host, here.port)
             if self._proxy is not None:
                 # Only the proxy knows a name's address, but a literal one can be refused here.
@@ -184,7 +182,7 @@ class _Transfer:
             self._socket = self._connection.sock
             _refuse_link_local(self._socket.getpeername()[0], here)
             if self._is_cut:
-                raise _Broken("it was cut")
+                raise _Broken("the download was cancelled")
             self._connection.request("GET", target, headers=headers | routing)
             self._answer = self._connection.getresponse()
             return self._answer
@@ -197,7 +195,7 @@ class _Transfer:
                 self._reason(exc),
                 "check the node's clock (timedatectl); if it is right, use another server"
                 if outbound.is_about_dates(exc)
-                else "install its authority's certificate on this host, or use another server",
+                else "install the server's CA certificate on this host, or use another server",
             ) from exc
         except (OSError, http.client.HTTPException) as exc:
             why = self._reason(exc)
@@ -219,15 +217,15 @@ class _Transfer:
             if status == 407:
                 refusal = outbound.proxy_refusal(self._proxy, status, _place(here))
                 raise self._refused(str(refusal), refusal.remedy)
-            # Without a tunnel their answers look alike.
+            # Without a tunnel, proxy and server responses look alike.
             party = f"{self._proxy} or {party}"
-        answered = f"{party} answers {outbound.status_text(status)}"
+        answered = f"{party} returned {outbound.status_text(status)}"
         if status in LATER:
             raise _Broken(answered)
         if status == 206 and offset:
             found = re.fullmatch(r"bytes (\d+)-\d+/(\d+|\*)", answer.getheader("Content-Range", ""))
             if found is None or int(found[1]) != offset:
-                raise _Broken("the server sent another part than was asked for")
+                raise _Broken("the server sent the wrong byte range")
             if found[2] != "*":
                 self.size = int(found[2])
             self.from_start = False
@@ -244,13 +242,13 @@ class _Transfer:
         elif status in (401, 403, 407):
             raise self._refused(
                 answered,
-                "give a login in it, https://USER:PASSWORD@HOST/…, or another URL",
+                "add credentials to the URL (https://USER:PASSWORD@HOST/…), or use another URL",
             )
         else:
             raise self._refused(answered, "correct the URL")
 
     def some(self, writer: Writer) -> bool:
-        """Write the next piece. False: that was all."""
+        """Copy the next chunk of the download to *writer*; return False at the end."""
         assert self._answer is not None
         come = 0
         while come < PIECE:
@@ -260,18 +258,18 @@ class _Transfer:
                 raise _Broken(self._reason(exc)) from exc
             if not data:
                 if self._is_cut or writer.size < self.size:
-                    raise _Broken(f"it broke off after {writer.size} of {self.size} bytes")
+                    raise _Broken(f"the connection closed after {writer.size} of {self.size} bytes")
                 return False
             writer.write(data)
             come += len(data)
         return True
 
     def cut(self) -> None:
-        """Let whoever reads in another thread end now."""
+        """Shut the connection down, so that a read in another thread returns."""
         self._is_cut = True
         if self._socket is not None:
             with contextlib.suppress(OSError):
-                # Not TLS's own, which is no method for two threads.
+                # Bypass SSLSocket.shutdown, which is not thread-safe.
                 socket.socket.shutdown(self._socket, socket.SHUT_RDWR)
 
     def close(self) -> None:
@@ -290,8 +288,8 @@ def _refuse_link_local(address: str, here: Address) -> None:
     if is_link_local(address):
         raise VmInvalidError(
             f"cannot download {here.shown}",
-            why="its address is link-local, where clouds keep the secrets of their hosts",
-            remedy="use the server's other address",
+            why="the address is link-local, where cloud metadata services expose secrets",
+            remedy="use another address of the server",
         )
 
 
@@ -310,12 +308,12 @@ async def download(
     verified: bool = False,
     progress: Progress | None = None,
 ) -> Received:
-    """Fetch *url* into *pool*. *verified*: the caller knows the content's SHA-256.
+    """Download *url* into *pool*. *verified* means that the caller will check the SHA-256.
 
     Raises:
-      VmInvalidError: it is no URL, or the server does not give the file.
-      VmUnavailableError: the server does not answer, or breaks off again and again.
-      VmCapacityError: there is too little space.
+      VmInvalidError: the URL is invalid, or the server refuses the request.
+      VmUnavailableError: the server is unreachable, or the connection keeps failing.
+      VmCapacityError: there is not enough space.
     """
     address = parse(url)
     name = urllib.parse.unquote(address.shown.rstrip("/").rpartition("/")[2]) or address.host
@@ -342,7 +340,7 @@ async def _fetch(
     furthest = fruitless = 0
     for _ in range(MOST_BREAKS):
         try:
-            # Finding a host's address cannot be cut off; the thread is left to end by itself.
+            # DNS resolution cannot be interrupted, so the thread is abandoned.
             await trio.to_thread.run_sync(transfer.connect, writer.size, abandon_on_cancel=True)
             if transfer.from_start and writer.size:
                 await trio.to_thread.run_sync(writer.restart)
@@ -363,14 +361,14 @@ async def _fetch(
                 break
         await trio.sleep(FIRST_DELAY * 2**fruitless)
     else:
-        broken = _Broken(f"the connection broke {MOST_BREAKS} times")
+        broken = _Broken(f"the connection failed {MOST_BREAKS} times")
     raise VmUnavailableError(
         f"cannot download {address.shown}", why=str(broken), remedy=broken.remedy
     )
 
 
 async def _some(transfer: _Transfer, writer: Writer) -> bool:
-    """``transfer.some`` in a thread that has ended when this returns, whatever happens."""
+    """Copy one chunk in a worker thread, which always ends before this returns."""
     ended = trio.Event()
     token = trio.lowlevel.current_trio_token()
 
@@ -380,7 +378,7 @@ async def _some(transfer: _Transfer, writer: Writer) -> bool:
         finally:
             token.run_sync_soon(ended.set)
 
-    # From here on the thread does start: nothing is waited for that could be cancelled before.
+    # From here on the thread is certain to start: no cancellation point precedes it.
     await trio.lowlevel.checkpoint_if_cancelled()
     try:
         return await trio.to_thread.run_sync(

@@ -1,1 +1,1 @@
-"""Pools that are directories of qcow2 files. Backing chains, and merging them, are known only here."""
+"""Directory pools of qcow2 files. Only this package knows about backing chains and merging."""

@@ -20,22 +20,24 @@ CANCEL_SECONDS = 5.0
 async def copy(
     guest: RunningVm, command: str, arguments: Mapping[str, Any], progress: Progress | None
 ) -> None:
-    """Run ``block-stream`` or ``block-commit`` until all is copied. Only :func:`finish` changes the chain."""
-    # Without auto-dismiss the job's error is still there when it is polled.
+    """Run ``block-stream`` or ``block-commit``; :func:`finalize` then changes the chain."""
+    # Without auto-dismiss, the job's error is still available when it is polled.
     options = {"job-id": JOB, "auto-dismiss": False, "auto-finalize": False}
     await guest.execute(command, {**options, **arguments}, within=DISK_TIMEOUT_SECONDS)
     await _wait(guest, ("ready", "pending"), progress)
 
 
 async def complete(guest: RunningVm) -> None:
-    """End the copying of an active commit, whose guest is paused."""
+    """Complete an active block commit while the guest is paused."""
     await guest.execute("job-complete", {"id": JOB})
     await _wait(guest, ("pending",), None)
 
 
 async def flush(guest: RunningVm, node: str) -> None:
-    """QEMU rewrites a backing file's name without first writing its cached tables. Killed in between, it would
-    lose what the job copied. QMP has no command that flushes without pausing the guest."""
+    """Flush a block node's cached tables, which QMP cannot do without pausing the guest.
+
+    QEMU rewrites a backing file name without flushing first; a kill would lose the copied data.
+    """
     command = {"command-line": f'qemu-io {node} "flush"'}
     if refusal := await guest.execute(
         "human-monitor-command", command, within=DISK_TIMEOUT_SECONDS
@@ -44,7 +46,7 @@ async def flush(guest: RunningVm, node: str) -> None:
 
 
 async def finish(guest: RunningVm, dropped_node: str) -> None:
-    """Take the merged node out of the chain, and close its file."""
+    """Finalize the merge job, which drops the merged node from the chain, and close its file."""
     await guest.execute("job-finalize", {"id": JOB}, within=DISK_TIMEOUT_SECONDS)
     await _wait(guest, ("concluded",), None)
     await cancel(guest)
@@ -52,13 +54,13 @@ async def finish(guest: RunningVm, dropped_node: str) -> None:
 
 
 async def close(guest: RunningVm, node: str) -> None:
-    """QEMU keeps a node of its command line open, and with it the files below. It refuses for any other."""
+    """Close a block node from QEMU's command line; others close by themselves."""
     await _try(guest, "blockdev-del", {"node-name": node})
     await close_unused_files(guest)
 
 
 async def cancel(guest: RunningVm) -> None:
-    """End the job in whatever state it is. Harmless if there is none."""
+    """Cancel and dismiss the merge job, if there is one."""
     while (job := await _job(guest)) is not None:
         if job["status"] == "concluded":
             await guest.execute("job-dismiss", {"id": JOB})
@@ -69,7 +71,7 @@ async def cancel(guest: RunningVm) -> None:
 
 @contextlib.asynccontextmanager
 async def cancelled_on_error(guest: RunningVm) -> AsyncIterator[None]:
-    """A job that is left behind would block snapshots and migration."""
+    """Cancel the merge job on error: a leftover job would block snapshots and migration."""
     try:
         yield
     except BaseException:

@@ -1,8 +1,8 @@
-"""Backing chains: which file is an overlay of which. All of it blocks.
+"""Reads and checks qcow2 backing chains. All functions block.
 
-An overlay names a file of its own directory by the bare file name, and an image as ``../../images/FILE``, so a
-pool can be mounted anywhere. Earlier releases wrote ``../../machines/ID/FILE``. QEMU appends each such name to
-the path of the file above, which exceeds PATH_MAX after about 75 overlays.
+An overlay refers to a file in its own directory by bare name, and to an image as
+``../../images/FILE``, so a pool can be mounted anywhere. Earlier releases wrote
+``../../machines/ID/FILE``; QEMU concatenates these, exceeding PATH_MAX after about 75 overlays.
 """
 
 from __future__ import annotations
@@ -27,23 +27,23 @@ class Link(Record):
 
 
 def reference(overlay: str, backing: str) -> str:
-    """What the file *overlay* calls *backing*. Both are relative to the pool."""
+    """Return the backing file name that *overlay* stores for *backing*; both are pool-relative."""
     directory, file = posixpath.split(backing)
     return file if directory == posixpath.dirname(overlay) else f"../../{backing}"
 
 
 def resolve(overlay: str, reference: str) -> str:
-    """The reverse of :func:`reference`."""
+    """Return the pool-relative path of a backing file name stored in *overlay*."""
     return reference and posixpath.normpath(posixpath.join(posixpath.dirname(overlay), reference))
 
 
 def read_chain(pool: Pool, name: str) -> list[Link]:
-    """The volume and its backing files, topmost first, without the image at the bottom.
+    """Return a volume's backing chain, topmost first, without the base image.
 
     Raises:
       VmNotFoundError: a file is missing.
-      VmInvalidError: the chain leaves the volume's directory. QEMU can write its own disk's header, so whoever
-        takes it over could otherwise make the node copy other files of the host.
+      VmInvalidError: the chain leaves the volume's directory. A compromised QEMU could
+        rewrite its disk's header to make the node copy other files of the host.
     """
     links: dict[str, Link] = {}
     root, top = Path(os.path.realpath(pool.path)), name
@@ -68,7 +68,7 @@ def read_chain(pool: Pool, name: str) -> list[Link]:
 
 
 def read_tree(pool: Pool, directory: str) -> dict[str, str]:
-    """The qcow2 files in *directory*, each with the one of them that backs it, or an empty name."""
+    """Map each qcow2 file in *directory* to its backing file there, or to an empty name."""
     tree = {}
     for path in sorted(pool.place(directory).glob("*.qcow2")):
         name = f"{directory}/{path.name}"
@@ -79,7 +79,7 @@ def read_tree(pool: Pool, directory: str) -> dict[str, str]:
 
 
 def to_shorten(pool: Pool, links: list[Link]) -> list[Link]:
-    """The links whose backing names must be repaired; none while QEMU's paths stay short enough."""
+    """Return the links whose backing names must be shortened to stay within PATH_MAX."""
     long = [link for link in links if link.header.backing.startswith(long_prefix(link.name))]
     path_bytes = len(str(pool.path)) + sum(len(long_prefix(link.name)) for link in long)
     return long if path_bytes > SAFE_PATH_BYTES else []
@@ -91,15 +91,15 @@ def long_prefix(name: str) -> str:
 
 def missing(pool: Pool, name: str) -> VmNotFoundError:
     return VmNotFoundError(
-        f"the volume {name} is missing from the pool {pool.name}",
-        remedy="`novacron pool check` lists what is missing",
+        f"volume {name} is missing from pool {pool.name}",
+        remedy="run `novacron pool check` to list the missing files",
     )
 
 
 def _foreign(pool: Pool, name: str, other: str) -> VmInvalidError:
     return VmInvalidError(
-        f"cannot use the volume {name}",
-        why=f"its backing chain leads to {other}, which is not in the pool {pool.name} as an "
-        "image or an overlay of this VM",
-        remedy="find out who changed the file before you use it again",
+        f"cannot use volume {name}",
+        why=f"the backing chain leads to {other}, which is neither an overlay of this VM "
+        f"nor an image in pool {pool.name}",
+        remedy="find out who modified the file before using it again",
     )

@@ -86,16 +86,15 @@ class DirectoryDriver(PoolDriver):
         if size < image.size_bytes:
             raise VmInvalidError(
                 f"cannot {what}",
-                why=f"the image holds {readable(image.size_bytes)}, and {readable(size)} were "
-                "asked for",
-                remedy=f"ask for {readable(image.size_bytes)} or more",
+                why=f"the requested {readable(size)} is less than the image's {readable(image.size_bytes)}",
+                remedy=f"request at least {readable(image.size_bytes)}",
             )
         if image.pool == self.pool.name:
             backing = chains.reference(name, image_file(image))
             async with self._creating(name, THIN, "a new disk") as path:
                 await qemu_img.create(path, size, backing=backing, format=image.format, what=what)
             return size
-        # No file depends on another pool, which may be absent.
+        # A file must not depend on another pool, which may be unavailable.
         source = await self._image_path(image)
         async with self._creating(name, image.file_bytes, f"a copy of image {image.name}") as path:
             await qemu_img.convert(source, path, format=image.format, what=what, progress=progress)
@@ -114,7 +113,7 @@ class DirectoryDriver(PoolDriver):
             if len(links) >= (limit := self.capabilities.max_chain_length):
                 raise VmConflictError(
                     f"cannot create another overlay of {backing}",
-                    why=f"its backing chain has {len(links)} files, and {limit} are the limit",
+                    why=f"the backing chain has {len(links)} files; the limit is {limit}",
                     remedy="delete snapshots of the VM, or purge its entries in `novacron trash list`",
                 )
             await qemu_img.create(
@@ -274,7 +273,7 @@ class DirectoryDriver(PoolDriver):
 
     async def delete_vm_if_empty(self, vm_id: str) -> None:
         def remove() -> None:
-            with contextlib.suppress(OSError):  # It is not there, or holds files.
+            with contextlib.suppress(OSError):  # Missing or not empty.
                 self._directory(vm_id).rmdir()
 
         async with self._changing():
@@ -282,7 +281,7 @@ class DirectoryDriver(PoolDriver):
 
     def _directory(self, vm_id: str) -> Path:
         if not re.fullmatch(r"[0-9A-Za-z-]+", vm_id):
-            raise ValueError(f"{vm_id!r} is no id")
+            raise ValueError(f"{vm_id!r} is not a valid VM id")
         return self.pool.place(directory_of(vm_id))
 
     # --- Records ---------------------------------------------------------------------------------
@@ -290,7 +289,7 @@ class DirectoryDriver(PoolDriver):
     async def read_records(self, vm_id: str) -> dict[str, bytes]:
         found = await self._pools.in_thread(self.pool, partial(records.read, vm_id=vm_id))
         if not found:
-            # An empty mount point has none either.
+            # An unmounted pool would also show no records.
             await self._pools.require_present([self.pool.name])
         return found
 
@@ -346,7 +345,7 @@ class DirectoryDriver(PoolDriver):
         if (node := await self.node_name(guest, name)) is None:
             raise VmConflictError(
                 f"cannot change a disk of {guest.name}",
-                why=f"its QEMU does not have {name} open",
+                why=f"QEMU does not have {name} open",
                 remedy=f"novacron vm restart {guest.name}",
             )
         return node
@@ -419,7 +418,7 @@ class DirectoryDriver(PoolDriver):
     ) -> None:
         what = "receive a snapshot's overlay"
         if (await trio.to_thread.run_sync(qcow2.read_header, path)).has_data_file:
-            raise VmInvalidError(f"cannot {what}", why="its data is in an external file")
+            raise VmInvalidError(f"cannot {what}", why="the overlay uses an external data file")
         rename = partial(qemu_img.rebase, path, checked=False, what=what)
         if backing or image is None:
             await rename(backing and chains.reference(name, backing), format="qcow2")

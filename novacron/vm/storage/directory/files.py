@@ -19,7 +19,7 @@ from novacron.vm.storage.pools import Pool, Pools, publish
 
 @contextlib.asynccontextmanager
 async def changing(pools: Pools, pool: Pool) -> AsyncIterator[None]:
-    """:meth:`Pools.changing`, with the file system's errors as errors of the pool."""
+    """Enter :meth:`Pools.changing`, translating file system errors into pool errors."""
     with pool_errors(pool):
         async with pools.changing(pool):
             yield
@@ -32,18 +32,18 @@ def pool_errors(pool: Pool) -> Iterator[None]:
     except OSError as exc:
         full = exc.errno in (errno.ENOSPC, errno.EDQUOT)
         raise (VmCapacityError if full else VmUnavailableError)(
-            f"cannot use the pool {pool.name}",
+            f"cannot use pool {pool.name}",
             why=f"{exc.filename or pool.path}: {exc.strerror}",
-            remedy="free space there, then try again" if full else "run `novacron pool check`",
+            remedy="free space in the pool and try again" if full else "run `novacron pool check`",
         ) from exc
 
 
 @contextlib.asynccontextmanager
 async def creating(pool: Pool, name: str, *, replace: bool = False) -> AsyncIterator[Path]:
-    """Where to write the file that gets *name* if the block succeeds. It lies as deep in the pool as its final
-    place, so that ``../../images/FILE`` resolves from there too.
+    """Yield a temporary path that is published as *name* if the block succeeds.
 
-    Raises VmConflictError: the name is taken, and *replace* is false.
+    It is as deep in the pool as the final path, so that ``../../images/FILE`` resolves from it too.
+    Raises VmConflictError if the name exists and *replace* is false.
     """
     place = pool.new_place()
     await trio.to_thread.run_sync(place.mkdir, 0o700)

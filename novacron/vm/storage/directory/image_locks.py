@@ -1,7 +1,7 @@
-"""Gives image locks to a running QEMU that opened its files without them.
+"""Acquires image locks for a running QEMU that opened its files without them.
 
-``locking`` cannot be changed on an open file. QEMU opens the file a second time instead, and ``blockdev-reopen``
-puts that node in the place of the first: in one step, or not at all if another process has a lock.
+``locking`` cannot be changed on an open file. So QEMU opens the file a second time, and
+``blockdev-reopen`` swaps the nodes atomically, or fails if another process has a lock.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from novacron.vm.storage.block_nodes import DISK_TIMEOUT_SECONDS, LOCKED_FILE_PR
 async def acquire(
     guest: RunningVm, nodes: Collection[str], is_in_use: Callable[[Path], Awaitable[bool]]
 ) -> bool:
-    """Lock the files of the format *nodes*. False: another process still holds one. Raises VmError."""
+    """Lock the files of these format *nodes*; return False if another process holds one."""
     await block_nodes.close_unused_files(guest)
     children = await block_nodes.children(guest)
     # A node that was merged away is gone, and QEMU locks the overlays that it opens itself.
@@ -59,7 +59,7 @@ async def _reopen(guest: RunningVm, node: dict[str, Any], path: str, backing: st
         "read-only": node["ro"],
         "detect-zeroes": node["detect_zeroes"],
     }
-    # Never null: that would cut the disk off from its backing file, where QEMU refuses a missing option.
+    # Never null: that would detach the backing file, whereas QEMU rejects a missing option.
     if backing is not None:
         options["backing"] = backing
     await guest.execute("blockdev-reopen", {"options": [options]}, within=DISK_TIMEOUT_SECONDS)

@@ -1,8 +1,8 @@
-"""Frees the space of overlays that no disk and no snapshot names.
+"""Frees the space of overlays that no disk or snapshot refers to.
 
-A file with a single overlay is merged with it, in place and in the direction that copies less: a *commit* writes
-the overlay into the file below, a *stream* fills the overlay from it. Either leaves the content of every needed
-volume unchanged at every moment. A file with several overlays stays, since they share it.
+A file with a single overlay is merged with it, in place and in the direction that copies less: a
+*commit* writes the overlay into its backing file, a *stream* fills the overlay from it. Neither
+ever changes the content of a needed volume. A file shared by several overlays stays.
 """
 
 from __future__ import annotations
@@ -27,22 +27,21 @@ from novacron.vm.storage.pools import Pool, Pools, sync
 from novacron.vm.storage.qemu_img import Progress
 
 MARKER = ".merged"
-"""Ends the name of an empty file beside an overlay whose content is in its backing file. Once no record names the
-overlay, it is deleted; the marker carries that over a crash."""
+"""Marks a committed overlay, so that it is deleted even after a crash, once no record names it."""
 CHEAP_STREAM_BYTES = 256 * MIB
 """A live commit renames a snapshot's volume, which is not worth it to save copying this much."""
 WHAT = "merge overlays"
 
 
 class Merge(Record):
-    """Nothing needs *lower* except its only overlay, *upper*."""
+    """A possible merge: *lower* is needed only by its single overlay, *upper*."""
 
     lower: str
     upper: str
 
 
 def overlays_of(tree: Mapping[str, str]) -> dict[str, list[str]]:
-    """*tree* maps each file to its backing file; this is the reverse."""
+    """Map each file to its overlays, given a *tree* that maps files to backing files."""
     overlays: dict[str, list[str]] = {name: [] for name in tree}
     for name, backing in tree.items():
         if backing in overlays:
@@ -53,8 +52,10 @@ def overlays_of(tree: Mapping[str, str]) -> dict[str, list[str]]:
 def plan_deletions(
     tree: Mapping[str, str], needed: Collection[str], discarded: Collection[str]
 ) -> list[str]:
-    """The *discarded* files without overlays and the files that only they use. Lowest first: after an
-    interruption the rest is still found from above. Pure."""
+    """Return the *discarded* files without overlays, and the files that only they use. Pure.
+
+    Lowest first, so that after an interruption the rest is still reachable from the top.
+    """
     overlays, found = overlays_of(tree), []
     for name in sorted(discarded):
         while name in overlays and name not in needed and not overlays[name]:
@@ -67,7 +68,7 @@ def plan_deletions(
 
 
 def plan_merges(tree: Mapping[str, str], needed: Collection[str]) -> list[Merge]:
-    """The merges that are possible now. An overlay that no record knows is never touched. Pure."""
+    """Return the overlay merges that are possible now, never of an unrecorded overlay. Pure."""
     overlays = overlays_of(tree)
     return [
         Merge(lower, uppers[0])
@@ -79,13 +80,13 @@ def plan_merges(tree: Mapping[str, str], needed: Collection[str]) -> list[Merge]
 
 
 def marked(pool: Pool, directory: str) -> set[str]:
-    """The overlays with a marker. Blocks."""
+    """Return the overlays that are marked as committed. Blocks."""
     markers = pool.place(directory).glob(f"*{MARKER}")
     return {f"{directory}/{path.name.removesuffix(MARKER)}" for path in markers}
 
 
 class Merger:
-    """Works on the files of one VM in one pool."""
+    """Merges and deletes the unneeded overlays of one VM in one pool."""
 
     def __init__(
         self,
@@ -124,7 +125,7 @@ class Merger:
                 return
 
     async def follow_qemu(self, written: Collection[str]) -> None:
-        """See :meth:`PoolDriver.reconcile`."""
+        """Update the VM's record to name the files that QEMU is really writing to."""
         await self._read()
         for name in written:
             backing = self._tree.get(name, "")
@@ -167,13 +168,13 @@ class Merger:
             await files.remove(self._pool, name + MARKER)
 
     async def _check_unused(self, name: str) -> None:
-        """The records may be stale; a process that has the file open is the better witness."""
+        """Raise VmConflictError if a QEMU has the overlay open; the records may be stale."""
         path = self._pool.place(name)
         if name in self._nodes or await trio.to_thread.run_sync(qcow2.is_in_use, path):
             raise VmConflictError(
                 f"cannot delete the overlay {name}",
-                why="a QEMU process has it open",
-                remedy="`novacron pool check` compares the records with the files",
+                why="a QEMU process has the file open",
+                remedy="run `novacron pool check` to compare the records with the files",
             )
 
     async def _merge(self, merge: Merge) -> None:
@@ -187,7 +188,7 @@ class Merger:
             # The guest writes to a file that the record does not name.
             raise VmConflictError(
                 f"cannot {WHAT} of {guest.name}",
-                why=f"its QEMU has {lower} open, but not its overlay {upper}",
+                why=f"QEMU has {lower} open, but not its overlay {upper}",
                 remedy=f"novacron vm restart {guest.name}",
             )
         else:
@@ -202,7 +203,7 @@ class Merger:
                     await self._commit_live(guest, merge)
 
     async def _should_commit(self, merge: Merge, stream_up_to_bytes: int = 0) -> bool:
-        """Raises _NoRoomError before anything is written: a merge that fills the pool would pause its guests."""
+        """Choose commit over stream if it copies less. Raises _NoSpaceError if neither fits."""
         lower, upper = (self._pool.place(name) for name in merge)
         lower_bytes, upper_bytes = [await files.used_bytes(self._pool, [name]) for name in merge]
         free_bytes = (await self._pools.space(self._pool)).free_bytes
@@ -214,15 +215,15 @@ class Merger:
         by_stream = await trio.to_thread.run_sync(partial(growth, lower, upper, overwrite=False))
         if min(by_commit, by_stream) > free_bytes:
             raise _NoRoomError(
-                f"there is too little space to {WHAT} in the pool {self._pool.name}",
-                why=f"the merge needs {readable(min(by_commit, by_stream))} until it ends, and "
-                f"{readable(free_bytes)} are free",
-                remedy="free that much; the merge is retried by itself",
+                f"not enough space to {WHAT} in pool {self._pool.name}",
+                why=f"the merge temporarily needs {readable(min(by_commit, by_stream))}, but only "
+                f"{readable(free_bytes)} is free",
+                remedy="free space in the pool; the merge is retried automatically",
             )
         return by_commit <= by_stream
 
     async def _backing_of(self, name: str) -> tuple[str, str]:
-        """The backing file of *name*, relative to the pool, and its format."""
+        """Return the pool-relative path and the format of the backing file of *name*."""
         header = await trio.to_thread.run_sync(qcow2.read_header, self._pool.place(name))
         return chains.resolve(name, header.backing), header.backing_format or "qcow2"
 
@@ -266,8 +267,7 @@ class Merger:
         await files.remove(self._pool, merge.lower)
 
     async def _commit_active(self, guest: RunningVm, merge: Merge) -> None:
-        """The guest writes to the overlay. It is paused from the moment that both files are equal until the
-        record names the one that it writes to next."""
+        """Commit the active overlay, pausing the guest while the record switches files."""
         lower, upper = (self._nodes[name] for name in merge)
         arguments = {"device": upper, "base-node": lower}
         await block_jobs.copy(guest, "block-commit", arguments, self._progress)
@@ -278,8 +278,10 @@ class Merger:
         await guest.learn_disks()
 
     async def _commit_live(self, guest: RunningVm, merge: Merge) -> None:
-        """The overlay belongs to a snapshot. QEMU reopens files by name, so the merged file keeps its own, and the
-        record follows as soon as the two are equal."""
+        """Commit a snapshot's overlay under a running guest.
+
+        QEMU reopens files by name, so the merged file retains its name and the record is updated.
+        """
         overlays = overlays_of(self._tree)
         top = merge.upper
         while opened := [name for name in overlays[top] if name in self._nodes]:
@@ -302,7 +304,7 @@ class Merger:
             await trio.to_thread.run_sync(sync, path)
 
     async def _hand_down(self, merge: Merge) -> None:
-        """Both files have the same content: record the lower one, and leave the overlay to :meth:`_delete`."""
+        """Point the record at the lower file, and mark the committed overlay for deletion."""
 
         def mark() -> None:
             # Without a marker, as in a pool with no inode left, a crash only leaves an orphan.
@@ -316,11 +318,11 @@ class Merger:
 
 
 class _NoRoomError(VmCapacityError):
-    """A merge was not begun."""
+    """A merge was not started: filling the pool would pause its VMs."""
 
 
 async def openable(pool: Pool, name: str) -> list[chains.Link]:
-    """The checked chain of *name*, after repairing the backing names of its files that no QEMU has open."""
+    """Check and return a volume's backing chain, shortening long backing names where unlocked."""
 
     def repair() -> list[chains.Link]:
         links = chains.read_chain(pool, name)

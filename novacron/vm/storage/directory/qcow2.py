@@ -1,4 +1,4 @@
-"""Reads the header and tables of qcow2 files. All of it blocks.
+"""Reads the header and tables of qcow2 files. All functions block.
 
 qemu-img would start a process for each file, and open its whole backing chain.
 """
@@ -48,7 +48,7 @@ class Header(Record):
 
 
 def read_header(path: Path) -> Header:
-    """Raises OSError; VmInvalidError: it is no qcow2 file."""
+    """Read a qcow2 file's header. Raises OSError, or VmInvalidError if it is corrupt."""
     with open(path, "rb") as file:
         return _header(file, path)
 
@@ -66,8 +66,8 @@ def _header(file: BinaryIO, path: Path) -> Header:
     ):
         raise VmInvalidError(
             f"cannot read the disk file {path}",
-            why="its qcow2 header is damaged",
-            remedy="restore it from a backup; `novacron pool check` names the VM",
+            why="the qcow2 header is corrupt",
+            remedy="restore the file from a backup; `novacron pool check` names the VM",
         )
     backing = os.fsdecode(os.pread(file.fileno(), length, offset)) if offset else ""
     format, at = "", int.from_bytes(head[100:104]) if version >= 3 else 72
@@ -84,10 +84,9 @@ def _header(file: BinaryIO, path: Path) -> Header:
 
 
 def strip_backing_prefix(path: Path, prefix: str) -> bool:
-    """Remove *prefix* from the backing file's name. False: a QEMU process has the file open.
+    """Remove *prefix* from the backing file name; return False if a QEMU has the file open.
 
-    The header is pointed at the end of the name that is there. That is one write within the first sector, so a
-    crash leaves the old name or the new one.
+    Only the name's offset and length change: one write to the first sector, so it is crash-safe.
     """
     with open(path, "r+b") as file:
         if _locked(file, fcntl.F_OFD_SETLK):
@@ -103,7 +102,7 @@ def strip_backing_prefix(path: Path, prefix: str) -> bool:
 
 
 def is_in_use(path: Path) -> bool:
-    """Whether a QEMU process, on any host that shares its locks, has the file open."""
+    """Return whether a QEMU process, on any host that shares locks, has the file open."""
     try:
         with open(path, "rb") as file:
             return _locked(file, fcntl.F_OFD_GETLK)
@@ -122,8 +121,10 @@ def _locked(file: BinaryIO, command: int) -> bool:
 
 
 def growth_bytes(source: Path, target: Path, *, overwrite: bool) -> int:
-    """How much *target* grows when the clusters of *source* are copied into it. *overwrite*: also those that
-    it has, as a commit does."""
+    """Return how much *target* grows when the qcow2 clusters of *source* are copied into it.
+
+    With *overwrite*, clusters that it already has are copied too, as in a commit.
+    """
     with open(source, "rb") as source_file, open(target, "rb") as target_file:
         ours, theirs = _header(source_file, source), _header(target_file, target)
         cluster = ours.cluster_bytes

@@ -1,6 +1,6 @@
-"""The files ``records/VM/NODE.json`` of a pool. All of it blocks.
+"""A pool's per-node VM records, ``records/VM/NODE.json``. All functions block.
 
-They are not in the VM's own directory, because its QEMU may write there.
+They are outside the VM's own directory, because its QEMU may write there.
 """
 
 from __future__ import annotations
@@ -37,12 +37,12 @@ def delete(pool: Pool, vm_id: str, node: str | None) -> None:
         if node in (None, unquote(path.stem)):
             remove_durably(path)
     if node is None:
-        with contextlib.suppress(OSError):  # It is gone, or a node is writing.
+        with contextlib.suppress(OSError):  # Already removed, or a node is writing.
             _directory(pool, vm_id).rmdir()
 
 
 def _files(pool: Pool, vm_id: str) -> list[Path]:
-    # Not by glob, which takes a directory that cannot be read for an empty one.
+    # Not glob, which treats an unreadable directory as empty.
     try:
         return [path for path in _directory(pool, vm_id).iterdir() if path.suffix == SUFFIX]
     except FileNotFoundError:
@@ -54,5 +54,5 @@ def _directory(pool: Pool, vm_id: str) -> Path:
 
 
 def _plain(id: str) -> str:
-    """Ids come from other nodes, and must not lead out of the directory."""
+    """Escape an id from another node for use as a file name, preventing path traversal."""
     return quote(id, safe="").replace(".", "%2E")
