@@ -1,7 +1,7 @@
-"""What the rest of NovaCron knows of storage: a volume is a pool and a name, and its pool's driver does the rest.
+"""The storage interface: a volume is a pool and a name, and the pool's driver does the rest.
 
-A new kind of pool is one subclass of :class:`PoolDriver`, one line in :mod:`novacron.vm.storage.drivers`, and
-one in ``tests/contracts/test_pool_drivers.py``.
+A new kind of pool is one subclass of :class:`PoolDriver`, one line in
+:mod:`novacron.vm.storage.drivers`, and one in ``tests/contracts/test_pool_drivers.py``.
 """
 
 from __future__ import annotations
@@ -22,9 +22,9 @@ from novacron.vm.storage.volumes import Volume
 
 class Capabilities(Record):
     thin_clones: bool
-    """A volume made from an image of the same pool takes no space at first."""
+    """Whether a clone of an image in the same pool initially takes no space."""
     max_chain_length: int
-    """Volumes of one VM that may lie on top of each other."""
+    """The most volumes in one backing chain."""
 
 
 class VolumeInfo(Record):
@@ -43,20 +43,20 @@ class VolumeOwner(Protocol):
 
     @property
     def guest(self) -> RunningVm | None:
-        """Its QEMU; None while it is stopped."""
+        """The VM's QEMU; None while it is stopped."""
 
     def needed(self) -> Collection[str]:
-        """The volumes in this pool that its disks and snapshots name now."""
+        """Return the volumes in this pool that the VM's disks and snapshots refer to."""
 
     async def rename(self, old: str, new: str) -> None:
         """Record durably that the content of *old* is in *new* from now on."""
 
     def paused(self) -> AbstractAsyncContextManager[None]:
-        """Keeps the guest from writing. It stays paused if the block fails."""
+        """Pause the guest during the block. It stays paused if the block fails."""
 
 
 class StagedVolume(Record):
-    """A received volume that does not have its name yet. It is deleted when the node starts."""
+    """A received volume that is not yet published. A node restart deletes it."""
 
     publish: Callable[[], Awaitable[None]]
     discard: Callable[[], Awaitable[None]]
@@ -64,10 +64,10 @@ class StagedVolume(Record):
 
 
 class PoolDriver(ABC):
-    """The volumes of one pool. A new volume exists whole or not at all, and never replaces another.
+    """Manages the volumes of one pool. Volumes are created atomically and never overwritten.
 
-    Every method that changes something raises PoolUnavailableError while the pool is absent, and
-    VmCapacityError if it would use the pool's reserve. Deleting and merging may use the reserve.
+    Every mutating method raises PoolUnavailableError while the pool is absent, and VmCapacityError
+    if it would use the pool's reserve. Deleting and merging may use the reserve.
     """
 
     capabilities: ClassVar[Capabilities]
@@ -80,9 +80,9 @@ class PoolDriver(ABC):
 
     @abstractmethod
     async def create(self, name: str, size_bytes: int, first_bytes: bytes = b"") -> int:
-        """Create a volume of zeroes after *first_bytes*; returns its size, rounded up.
+        """Create a zero-filled volume starting with *first_bytes*; return its rounded-up size.
 
-        Raises VmInvalidError: the size is impossible.
+        Raises VmInvalidError: the size is invalid.
         """
 
     @abstractmethod
@@ -93,13 +93,13 @@ class PoolDriver(ABC):
         size_bytes: int | None = None,
         progress: Progress | None = None,
     ) -> int:
-        """Clone *image*; returns the size. Raises VmInvalidError: the image is larger than *size_bytes*."""
+        """Clone *image* and return the size. Raises VmInvalidError if it exceeds *size_bytes*."""
 
     @abstractmethod
     async def create_overlay(self, name: str, backing: str, size_bytes: int = 0) -> None:
-        """Take a snapshot: *name* starts with the content of *backing*, which nobody writes to from then on.
+        """Create the overlay *name* on *backing*, which must not be written from then on.
 
-        Raises VmConflictError: the chain would be longer than the driver's capabilities allow.
+        Raises VmConflictError: the backing chain would exceed the driver's limit.
         """
 
     @abstractmethod
@@ -110,12 +110,11 @@ class PoolDriver(ABC):
         image: Image | None = None,
         progress: Progress | None = None,
     ) -> None:
-        """Create a volume with the content of *source* that depends on no other volume, except on the
-        *image* that the source was cloned from."""
+        """Copy *source* to a new volume that depends at most on the source's base *image*."""
 
     @abstractmethod
     async def resize(self, name: str, size_bytes: int, guest: RunningVm | None = None) -> int:
-        """Grow a volume; returns its size. Raises VmInvalidError: its real size is larger."""
+        """Grow a volume and return its size. Raises VmInvalidError if it would shrink."""
 
     @abstractmethod
     async def merge_unneeded(
@@ -139,12 +138,14 @@ class PoolDriver(ABC):
 
     @abstractmethod
     async def reconcile(self, vm_id: str, owner: VolumeOwner, written: Collection[str]) -> None:
-        """After an interrupted snapshot or merge, make the record name the volumes that the running guest
-        really writes to. *written*: those that it names now. Needs no space."""
+        """Update the record to the volumes that QEMU writes to, after an interrupted operation.
+
+        *written* are the active volumes on record. Needs no space.
+        """
 
     @abstractmethod
     async def has_unmerged(self, vm_id: str, needed: Collection[str]) -> bool:
-        """Whether :meth:`merge_unneeded` has work to do without any discarded volume."""
+        """Return whether any overlays of the VM are waiting to be merged."""
 
     # --- Any volume ------------------------------------------------------------------------------
 
@@ -153,44 +154,44 @@ class PoolDriver(ABC):
 
     @abstractmethod
     async def info(self, name: str) -> VolumeInfo:
-        """Raises VmNotFoundError."""
+        """Return a volume's sizes and backing file. Raises VmNotFoundError."""
 
     @abstractmethod
     async def used_bytes(self, names: Iterable[str]) -> int:
-        """The space that these volumes take. Missing ones take none."""
+        """Return the space that these volumes take; missing ones count as 0."""
 
     @abstractmethod
     async def delete(self, name: str) -> None:
-        """Harmless if it does not exist."""
+        """Delete a volume, if it exists."""
 
     @abstractmethod
     async def list_volumes(self, vm_id: str) -> dict[str, str]:
-        """The VM's disk volumes, each with the one of them that backs it, or an empty name."""
+        """Map each of the VM's disk volumes to its backing volume, or to an empty name."""
 
     @abstractmethod
     async def image_users(self, name: str) -> list[str]:
-        """Ids of the VMs with a clone of the image *name* in this pool, also those of other nodes."""
+        """Return the ids of all VMs, on any node, with a clone of image *name* in this pool."""
 
     @abstractmethod
     async def create_vm(self, vm_id: str) -> None:
-        """Make the place for a VM's volumes. Harmless if it exists."""
+        """Create the directory or namespace for a VM's volumes, unless it exists."""
 
     @abstractmethod
     async def has_vm(self, vm_id: str) -> bool: ...
 
     @abstractmethod
     async def delete_vm(self, vm_id: str) -> None:
-        """Delete all volumes of a VM. Harmless if there are none."""
+        """Delete all volumes of a VM, if it has any."""
 
     @abstractmethod
     async def delete_vm_if_empty(self, vm_id: str) -> None:
-        """Delete what :meth:`create_vm` made, unless the VM has anything in it."""
+        """Delete a VM's directory or namespace if it is empty."""
 
     # --- Records ---------------------------------------------------------------------------------
 
     @abstractmethod
     async def read_records(self, vm_id: str) -> dict[str, bytes]:
-        """What each node has stored about a VM, by node id. No QEMU can change these."""
+        """Return each node's record of a VM, by node id. QEMU cannot modify these."""
 
     @abstractmethod
     async def write_record(self, vm_id: str, node: str, content: bytes) -> None:
@@ -198,48 +199,47 @@ class PoolDriver(ABC):
 
     @abstractmethod
     async def delete_records(self, vm_id: str, node: str | None = None) -> None:
-        """That of one node, or all. Harmless if there is none."""
+        """Delete one node's record of a VM, or all records. Idempotent."""
 
     # --- QEMU ------------------------------------------------------------------------------------
 
     @abstractmethod
     async def prepare(self, name: str, guest: RunningVm | None = None) -> None:
-        """Make sure that another process can open a disk volume. *guest*: the QEMU that has it open."""
+        """Make sure that another process can open a disk volume, which *guest* may have open."""
 
     @abstractmethod
     async def is_locked(self, name: str) -> bool:
-        """Whether a QEMU process on any host holds a lock on the volume."""
+        """Return whether a QEMU process on any host holds a lock on the volume."""
 
     @abstractmethod
     async def acquire_locks(self, guest: RunningVm, nodes: Collection[str]) -> bool:
-        """Have *guest* lock the volumes of its block *nodes*, which it opened without locks. False: another
-        process still holds one."""
+        """Make QEMU lock the volumes of *nodes*; return False if another process holds one."""
 
     @abstractmethod
     def blockdev(self, name: str, format: str = "qcow2") -> dict[str, Any]:
-        """The volume as ``-blockdev`` takes it, without a node name and the disk's own options."""
+        """Return the volume's ``-blockdev`` options, without node name or per-disk options."""
 
     @abstractmethod
     def host_files(self, name: str) -> list[str]:
-        """The files that QEMU's sandbox must allow for the volume."""
+        """Return the files that QEMU's sandbox must allow for the volume."""
 
     @abstractmethod
     async def node_name(self, guest: RunningVm, name: str) -> str | None:
-        """QEMU's block node of a volume or image; None if it does not have it open."""
+        """Return QEMU's block node for a volume or image; None if it is not open."""
 
     @abstractmethod
     async def switch_action(self, guest: RunningVm, current: str, overlay: str) -> dict[str, Any]:
-        """The action of a QMP ``transaction`` after which the guest writes to *overlay*."""
+        """Return the QMP ``transaction`` action that switches the guest's writes to *overlay*."""
 
     # --- Bytes -----------------------------------------------------------------------------------
 
     @abstractmethod
     def read_stored(self, name: str) -> AbstractAsyncContextManager[AsyncIterator[bytes]]:
-        """A volume or image that nobody writes to, as it is stored: without its backing volumes."""
+        """Stream the stored bytes of an idle volume or image, without its backing volumes."""
 
     @abstractmethod
     def as_qcow2(self, name: str) -> AbstractAsyncContextManager[Path]:
-        """A temporary, compressed file with the whole content of a disk volume that nobody writes to."""
+        """Yield a temporary, compressed, standalone qcow2 copy of an idle disk volume."""
 
     @abstractmethod
     async def stage(
@@ -251,20 +251,22 @@ class PoolDriver(ABC):
         backing: str = "",
         image: Image | None = None,
     ) -> StagedVolume:
-        """Receive what :meth:`read_stored` yielded on another node. Whatever the bytes claim, a disk volume
-        is an overlay of *backing*, of *image*, or of nothing.
+        """Receive a volume that another node sent with :meth:`read_stored`.
 
-        Raises VmInvalidError: the length is wrong, or its data is elsewhere.
+        Whatever its header claims, a disk is rebased onto *backing*, *image* or nothing. Raises
+        VmInvalidError if the length is wrong or it uses an external data file.
         """
 
     @abstractmethod
     async def open_file(self, name: str, *, create: bool = False) -> BinaryIO:
-        """A large state file, such as saved memory, unbuffered. With *create* it is new and written in place: the
-        caller deletes it if that fails. Raises VmNotFoundError."""
+        """Open a large state file, such as saved memory, unbuffered. Raises VmNotFoundError.
+
+        With *create* it is written in place, and the caller deletes it on failure.
+        """
 
     @abstractmethod
     async def read_file(self, name: str) -> bytes:
-        """A small state file, such as UEFI variables. Raises VmNotFoundError."""
+        """Read a small state file, such as UEFI variables. Raises VmNotFoundError."""
 
     @abstractmethod
     async def write_file(self, name: str, content: bytes) -> None:
@@ -272,7 +274,7 @@ class PoolDriver(ABC):
 
 
 class OverlaySwitch(Record):
-    """A running guest is to write to *overlay* in place of *current*."""
+    """A request to switch a running VM's writes from *current* to *overlay*."""
 
     driver: PoolDriver
     current: str

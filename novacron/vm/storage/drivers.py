@@ -14,6 +14,6 @@ DRIVERS: Final[dict[str, type[PoolDriver]]] = {
 
 
 def driver_for(pools: Pools, name: str) -> PoolDriver:
-    """The driver of the pool *name*. Raises VmNotFoundError: there is no such pool."""
+    """Return the driver of pool *name*. Raises VmNotFoundError for an unknown pool."""
     pool = pools.get(name)
     return DRIVERS[pool.driver](pools, pool)

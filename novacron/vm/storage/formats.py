@@ -1,7 +1,4 @@
-"""Detects the format of an image file: its first bytes, and a few behind them.
-
-Nothing here trusts the file's name. What cannot be used is refused with its cause and the remedy.
-"""
+"""Detects an image file's format from its content, never its name, and rejects unusable files."""
 
 from __future__ import annotations
 
@@ -18,19 +15,18 @@ Format = Literal["qcow2", "raw"]
 
 SECTOR = 512
 DATA_FILE = 4
-"""Among the features of a qcow2 file that its reader must know."""
+"""One of qcow2's incompatible feature bits."""
 LARGEST = 64 * 1024 * GIB
-"""Bytes of a disk that an image may claim to hold: more than any guest was given so far."""
 HEAD = 64 * KIB + SECTOR
 ISO_DESCRIPTOR = 32 * KIB
 ISO_PADDING = 150 * 2 * KIB
 """The padding that some CD writers put after the last file."""
 
 FOREIGN_DISKS = (
-    # offset, first bytes, what it is called, qemu-img's name of it
+    # offset, magic, description, qemu-img format name
     (0, b"KDMV", "a VMware disk (VMDK)", "vmdk"),
     (0, b"COWD", "a VMware disk (VMDK)", "vmdk"),
-    (0, b"# Disk DescriptorFile", "the description of a VMware disk (VMDK)", "vmdk"),
+    (0, b"# Disk DescriptorFile", "a VMware disk descriptor (VMDK)", "vmdk"),
     (0x40, b"\x7f\x10\xda\xbe", "a VirtualBox disk (VDI)", "vdi"),
     (0, b"vhdxfile", "a Hyper-V disk (VHDX)", "vhdx"),
     (0, b"conectix", "a Hyper-V disk (VHD)", "vpc"),
@@ -73,16 +69,13 @@ class Found(Record):
 
 
 def recognize(file: BinaryIO, size: int, name: str, wanted: Kind | None = None) -> Found:
-    """Detect the format of the *file* of *size* bytes. *name* is what people call it.
+    """Detect the format of an image *file* of *size* bytes; *name* appears in errors.
 
-    With *wanted* ``boot`` any content will do: it is a kernel or initrd. With ``disk`` a raw file
-    without any sign of a disk is taken as well; there are operating systems without such signs.
-
-    Raises:
-      VmInvalidError: it cannot be used; says what it is and what to do.
+    With *wanted* ``boot`` (kernel or initrd), any content is accepted. With ``disk``, a raw file
+    needs no known signature, since some operating systems have none. Raises VmInvalidError.
     """
     if size == 0:
-        raise _refused(name, "it is empty", "check where it comes from, then copy it again")
+        raise _refused(name, "the file is empty", "check the source, then copy the file again")
     file.seek(0)
     head = file.read(HEAD)
     if wanted == "boot":
@@ -98,17 +91,17 @@ def recognize(file: BinaryIO, size: int, name: str, wanted: Kind | None = None) 
         _check_raw(file, head, size, name, surely=wanted == "disk")
         found = Found("disk", "raw", -(-size // SECTOR) * SECTOR)
     if wanted not in (None, found.kind):
-        titles = {"iso": "an ISO image", "disk": "the image of a disk"}
+        titles = {"iso": "an ISO image", "disk": "a disk image"}
         raise _refused(
             name,
-            f"it is {titles[found.kind]}, not {titles[str(wanted)]}",
+            f"the file is {titles[found.kind]}, not {titles[str(wanted)]}",
             f"import it as {found.kind}",
         )
     if found.size_bytes > LARGEST:
         raise _refused(
             name,
-            f"it claims to hold a disk of {found.size_bytes} bytes, and {LARGEST} are the most",
-            "check where it comes from",
+            f"the virtual size of {found.size_bytes} bytes exceeds the limit of {LARGEST}",
+            "check the source of the file",
         )
     return found
 
@@ -118,55 +111,50 @@ def _refused(name: str, why: str, remedy: str) -> VmInvalidError:
 
 
 def truncated(name: str, why: str) -> VmInvalidError:
-    return _refused(
-        name,
-        f"its end is missing: {why}",
-        "copy or download it again, and compare its SHA-256",
-    )
+    remedy = "copy or download the file again, and verify its SHA-256"
+    return _refused(name, f"the file is truncated: {why}", remedy)
 
 
 def _qcow2_size(head: bytes, size: int, name: str) -> int:
     if len(head) < 72:
-        raise truncated(name, f"it has {size} bytes")
+        raise truncated(name, f"only {size} bytes")
     fields = struct.unpack(">4xIQIIQIIQQIIQ", head[:72])
     version, backing, backing_length, cluster_bits, virtual, encryption = fields[:6]
     l1_offset, refcounts_offset = fields[7:9]
     again = f"qemu-img convert -O qcow2 {name} standalone.qcow2"
     if version not in (2, 3):
-        raise _refused(name, f"it has version {version} of the format qcow", f"convert it: {again}")
+        raise _refused(name, f"unsupported qcow version {version}", f"convert it: {again}")
     if backing:
         below = head[backing : backing + min(backing_length, 1023)].decode(errors="replace")
         raise _refused(
             name,
-            f"it holds only what differs from another file, {below}",
-            f"make one file of both where they lie: {again}",
+            f"the image is an overlay of the backing file {below}",
+            f"flatten it on the host that has both files: {again}",
         )
     if encryption:
-        raise _refused(name, "it is encrypted", "import it decrypted")
+        raise _refused(name, "the image is encrypted", "decrypt the image first")
     features = _features(head)
     if features & DATA_FILE:
-        raise _refused(
-            name, "its data lies in another file", f"make one file of both where they lie: {again}"
-        )
+        raise _refused(name, "the image uses an external data file", f"convert it: {again}")
     if features & 2:
         raise _refused(
-            name, "QEMU marked it as damaged", "get it again, or repair it: qemu-img check -r all"
+            name, "the image is marked corrupt", "copy it again, or run `qemu-img check -r all`"
         )
     if not 9 <= cluster_bits <= 21 or features >> 5:
-        raise _refused(name, "this host's QEMU cannot read it", f"convert it: {again}")
+        raise _refused(name, "unsupported qcow2 features", f"convert it: {again}")
     if max(l1_offset, refcounts_offset) >= size:
-        raise truncated(name, "its tables lie behind it")
+        raise truncated(name, "the qcow2 tables start beyond the end of the file")
     return int(virtual)
 
 
 def _features(head: bytes) -> int:
-    """The features that a reader of this qcow2 header must support."""
+    """Return the incompatible feature bits of a qcow2 header."""
     version = int.from_bytes(head[4:8], "big")
     return int.from_bytes(head[72:80], "big") if version == 3 and len(head) >= 80 else 0
 
 
 def has_data_file(path: Path) -> bool:
-    """Whether the qcow2 file keeps its data in another one. Blocks."""
+    """Return whether the qcow2 file uses an external data file. Blocks."""
     with open(path, "rb") as file:
         return bool(_features(file.read(80)) & DATA_FILE)
 
@@ -175,15 +163,13 @@ def _check_iso(head: bytes, size: int, name: str) -> None:
     blocks = int.from_bytes(head[ISO_DESCRIPTOR + 80 : ISO_DESCRIPTOR + 84], "little")
     whole = blocks * 2048
     if whole - ISO_PADDING > size:
-        raise truncated(name, f"it has {size} of {whole} bytes")
+        raise truncated(name, f"only {size} of {whole} bytes")
 
 
 def _refuse_page(head: bytes, name: str) -> None:
     start = head[:1024].removeprefix(b"\xef\xbb\xbf").lstrip().lower()
     if start.startswith((b"<!doctype html", b"<html", b"<head", b"<?xml")):
-        raise _refused(
-            name, "it is an HTML page", "download the image itself: the page may link to it"
-        )
+        raise _refused(name, "the file is an HTML page", "use the direct link to the image")
 
 
 def _refuse_foreign(file: BinaryIO, head: bytes, size: int, name: str) -> None:
@@ -191,7 +177,7 @@ def _refuse_foreign(file: BinaryIO, head: bytes, size: int, name: str) -> None:
     if head[:19] == b"version https://git" or _is_text(head):
         raise _refused(
             name,
-            "it is a text",
+            "the file is text, not an image",
             "import the image itself"
             + (" (git lfs pull fetches it)" if b"git-lfs" in head else ""),
         )
@@ -199,21 +185,21 @@ def _refuse_foreign(file: BinaryIO, head: bytes, size: int, name: str) -> None:
         if head.startswith(magic):
             raise _refused(
                 name,
-                f"it is packed ({title})",
-                f"unpack it and import what comes out: {command} {name}",
+                f"the file is compressed ({title})",
+                f"extract it and import the result: {command} {name}",
             )
     if head[257:262] == b"ustar":
-        # The first member, behind what newer formats put before it.
+        # The first member, after any extended headers.
         names = (head[at : at + 100].split(b"\0")[0] for at in range(0, 4096, 512))
         if any(member.endswith(b".ovf") for member in names):
             raise _refused(
                 name,
-                "it is an appliance (OVA)",
-                f"unpack it and convert its disk: tar xf {name}; "
+                "the file is an OVA appliance",
+                f"extract it and convert its disk: tar xf {name}; "
                 "qemu-img convert -O qcow2 DISK.vmdk disk.qcow2",
             )
         raise _refused(
-            name, "it is packed (tar)", f"unpack it and import what comes out: tar xf {name}"
+            name, "the file is a tar archive", f"extract it and import the result: tar xf {name}"
         )
     for offset, magic, title, format in FOREIGN_DISKS:
         if head[offset : offset + len(magic)] == magic:
@@ -228,15 +214,15 @@ def _refuse_foreign(file: BinaryIO, head: bytes, size: int, name: str) -> None:
     if head[0x202:0x206] == b"HdrS" or head[:6] in (b"070701", b"070702") or head[:4] == b"\x7fELF":
         raise _refused(
             name,
-            "it is a Linux kernel or initrd, not a disk",
-            "create a machine with --kernel FILE and --initrd FILE",
+            "the file is a Linux kernel or initrd, not a disk",
+            "create a VM with --kernel FILE and --initrd FILE",
         )
 
 
 def _foreign(name: str, title: str, format: str) -> VmInvalidError:
     return _refused(
         name,
-        f"it is {title}",
+        f"the file is {title}",
         f"convert it: qemu-img convert -f {format} -O qcow2 {name} disk.qcow2",
     )
 
@@ -250,14 +236,14 @@ def _is_text(head: bytes) -> bool:
     try:
         start.decode()
     except UnicodeDecodeError as exc:
-        return exc.start > len(start) - 4  # a letter cut in two
+        return exc.start > len(start) - 4  # a truncated multi-byte character
     return True
 
 
 def _check_raw(file: BinaryIO, head: bytes, size: int, name: str, *, surely: bool) -> None:
-    """Raises VmInvalidError: it is no disk, or its end is missing."""
+    """Raise VmInvalidError if a raw file is truncated or does not look like a disk."""
     signs = False
-    # A file system's boot sector has the same end, and text where partitions would stand.
+    # A file system's boot sector has the same signature, but text in place of partitions.
     if head[510:512] == b"\x55\xaa" and b"FAT" not in head[:0x55] and head[3:7] != b"NTFS":
         for index in range(4):
             entry = head[446 + 16 * index : 462 + 16 * index]
@@ -265,17 +251,15 @@ def _check_raw(file: BinaryIO, head: bytes, size: int, name: str, *, surely: boo
             if kind == 0 or entry[0] not in (0, 0x80):
                 continue
             signs = True
-            # What protects a GPT from old programs is often larger than the disk.
+            # A GPT's protective partition is often larger than the disk.
             if kind != 0xEE and (start + sectors) * SECTOR > size:
-                raise truncated(name, f"partition {index + 1} reaches beyond it")
+                raise truncated(name, f"partition {index + 1} extends beyond the end")
     for sector in (SECTOR, 4096):
         if head[sector : sector + 8] == b"EFI PART":
             signs = True
             last = (int.from_bytes(head[sector + 32 : sector + 40], "little") + 1) * sector
             if last > size:
-                raise truncated(
-                    name, f"its partition table speaks of {last} bytes, and it has {size}"
-                )
+                raise truncated(name, f"the partition table needs {last} bytes, found {size}")
     for offset, magic, title in FILE_SYSTEMS:
         if head[offset : offset + len(magic)] != magic:
             file.seek(offset)
@@ -283,18 +267,17 @@ def _check_raw(file: BinaryIO, head: bytes, size: int, name: str, *, surely: boo
                 continue
         signs = True
         if title in ("ext4", "XFS") and (whole := _file_system_size(head, title)) > size:
-            raise truncated(name, f"its file system speaks of {whole} bytes, and it has {size}")
+            raise truncated(name, f"the file system needs {whole} bytes, found {size}")
         break
     if not signs and not surely:
         raise _refused(
             name,
-            "nothing in it looks like a disk: no partitions, no file system",
-            "check where it comes from; to use it all the same, import it with --kind disk",
+            "no partition table or file system found",
+            "check the source of the file, or import it anyway with --kind disk",
         )
 
 
 FIRST_BLOCK = 2048
-"""Bytes up to the end of what describes a file system."""
 
 
 def _file_system_size(head: bytes, title: str) -> int:

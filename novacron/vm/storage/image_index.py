@@ -1,5 +1,4 @@
-"""Where an image holds what: a small file beside it. Pages of a moving guest that are in an image which
-the other node has as well are found by it, and not sent."""
+"""An image's page index. A migration uses it to skip RAM pages that are in a shared image."""
 
 from __future__ import annotations
 
@@ -19,7 +18,7 @@ NICE = 19
 
 
 def exists(pool: Pool, image: Image) -> bool:
-    """Whether there is one that this release reads. Blocks."""
+    """Return whether the image has a page index that this release can read. Blocks."""
     try:
         with open(pool.place(index_file(image.id)), "rb") as file:
             return file.read(len(MAGIC)) == MAGIC
@@ -33,12 +32,8 @@ async def remove(pool: Pool, image: Image) -> None:
 
 
 async def make(pool: Pool, image: Image) -> None:
-    """Read all of *image*, with what no other program wants of the processors.
-
-    Raises:
-      VmError, NativeError: it cannot be read here.
-    """
-    what = f"look at what {image.name} holds"
+    """Build the page index of *image* at the lowest CPU priority. Raises VmError, NativeError."""
+    what = f"index image {image.name}"
     path = pool.place(image_file(image))
     ranges = await qemu_img.data(path, image.format, what=what)
     place = pool.new_place()
@@ -55,5 +50,5 @@ async def make(pool: Pool, image: Image) -> None:
 
 
 def _publish(pool: Pool, place: Path, file: str) -> None:
-    # Another node that mounts the pool may have been as quick.
+    # Another node that mounts the pool may have built the index too.
     publish(pool, place, file, written=False, replace=True)

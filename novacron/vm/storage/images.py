@@ -1,4 +1,4 @@
-"""Images: files that machines start from, checked before anybody can see them."""
+"""Images that VMs start from, which are validated before they become visible."""
 
 from __future__ import annotations
 
@@ -21,18 +21,15 @@ from novacron.vm.storage.truncation import missing_end
 
 ENDINGS = {"qcow2": ".qcow2", "raw": ".raw"}
 INDEX = ".index"
-"""The suffix of the file that :mod:`novacron.vm.storage.image_index` makes."""
+"""Of the file that :mod:`novacron.vm.storage.image_index` builds."""
 FILE_ENDINGS = re.compile(r"(\.(qcow2?|img|raw|iso|bin|boot|disk))+$", re.I)
 
 
 async def inspect(path: Path, *, name: str = "", kind: Kind | None = None) -> Found:
-    """Detect the file's format and check that it can be used: for qcow2 also that its tables are sound.
+    """Detect an image file's format and validate it, including any qcow2 tables.
 
-    *kind* as in :func:`novacron.vm.storage.formats.recognize`.
-
-    Raises:
-      VmInvalidError: it cannot be used; says what it is and what to do.
-      VmUnavailableError: qemu-img is not installed.
+    For *kind*, see :func:`novacron.vm.storage.formats.detect_format`. Raises VmInvalidError if the
+    file is unusable, and VmUnavailableError if qemu-img is not installed.
     """
     name = name or path.name
 
@@ -47,8 +44,8 @@ async def inspect(path: Path, *, name: str = "", kind: Kind | None = None) -> Fo
         if wrong:
             raise VmInvalidError(
                 f"cannot import {name}",
-                why=f"it is damaged, or its end is missing: {wrong}",
-                remedy="copy or download it again, and compare its SHA-256",
+                why=f"the file is corrupt or truncated: {wrong}",
+                remedy="copy or download the file again, and verify its SHA-256",
             )
     return found
 
@@ -62,22 +59,22 @@ async def accept(
     sha256: str = "",
     id: str = "",
 ) -> Image:
-    """Check what was received and make an image of it.
+    """Validate a received file and publish it in its pool as an image.
 
-    Its files are those that :func:`remove` finds by *id*, so that the caller can note before how to
-    undo this. *name* is made of the file's name where none is given.
+    :func:`remove` finds its files by *id*, so the caller can record the undo step first. *name*
+    defaults to one derived from the file name.
 
     Raises:
-      VmInvalidError: it is no image, or not the one with the SHA-256 wanted. The file is removed.
-      VmConflictError: the node was started anew since, and the file is gone.
+      VmInvalidError: it is not an image, or its SHA-256 differs. The file is removed.
+      VmConflictError: a node restart has deleted the file.
     """
     pool = pools.get(received.pool)
     try:
         if sha256 and received.sha256 != (wanted := read_sha256(sha256)):
             raise VmInvalidError(
                 f"cannot import {received.name}",
-                why=f"its SHA-256 is {received.sha256}, not {wanted}",
-                remedy="get it again; if that does not help, ask for the right sum",
+                why=f"SHA-256 mismatch: got {received.sha256}, expected {wanted}",
+                remedy="download the file again; if it still differs, verify the expected checksum",
             )
         found = await inspect(received.path, name=received.name, kind=kind)
         image = Image(
@@ -101,8 +98,8 @@ async def accept(
     except FileNotFoundError:
         raise VmConflictError(
             f"cannot import {received.name}",
-            why="the node was started anew since it came, and threw it away",
-            remedy="send it again",
+            why="the node restarted and discarded the upload",
+            remedy="upload the file again",
         ) from None
     except BaseException:
         with trio.CancelScope(shield=True):
@@ -112,7 +109,7 @@ async def accept(
 
 
 def discard(received: Received) -> None:
-    """Remove what was received, if it is still there. Blocks."""
+    """Delete a received file, if it still exists. Blocks."""
     received.path.unlink(missing_ok=True)
 
 
@@ -128,22 +125,22 @@ async def remove(pool: Pool, id: str) -> None:
 
 
 def image_file(image: Image) -> str:
-    """Relative to its pool."""
+    """Return the path of an image's file, relative to its pool."""
     return f"images/{image.file}"
 
 
 def has_file(image: Image, pool: Pool) -> bool:
-    """Blocks."""
+    """Return whether the image's file exists in *pool*. Blocks."""
     return pool.place(image_file(image)).is_file()
 
 
 def index_file(id: str) -> str:
-    """The same of an image's index, if it has one."""
+    """Return the path of an image's page index, relative to its pool."""
     return f"images/{id}{INDEX}"
 
 
 def name_of(source: str) -> str:
-    """A name for what came from the file or URL *source*: ``debian-12-generic-amd64``."""
+    """Derive an image name such as ``debian-12-generic-amd64`` from a file name or URL."""
     if "://" in source:
         source = urllib.parse.unquote(urllib.parse.urlsplit(source).path)
     stem = FILE_ENDINGS.sub("", source.rstrip("/").replace("\\", "/").rpartition("/")[2])
@@ -152,11 +149,10 @@ def name_of(source: str) -> str:
 
 
 def read_sha256(text: str, file_name: str = "") -> str:
-    """The sum in what people paste: upper case, ``sha256:`` before it, the file's name behind it, or
-    all of a SHA256SUMS, in which the line of *file_name* counts.
+    """Extract a SHA-256 from pasted text, or the entry for *file_name* from a SHA256SUMS.
 
-    Raises:
-      VmInvalidError: there is none, or several and none of them is the file's.
+    Accepts upper case, a ``sha256:`` prefix and a trailing file name. Raises VmInvalidError if
+    there is no checksum, or it is ambiguous.
     """
     text = text.replace("\ufeff", "").replace("\u200b", "")
     sums: dict[str, str] = {}
@@ -179,13 +175,13 @@ def read_sha256(text: str, file_name: str = "") -> str:
     if not text.strip():
         why = "the value is empty"
     elif sums:
-        why = f"there are {len(sums)} sums in it"
+        why = f"the value contains {len(sums)} checksums"
     elif other:
-        why = f"it is a sum of the kind {other}"
+        why = f"the checksum type is {other}"
     else:
-        why = "a SHA-256 has 64 characters, each a digit or a letter from a to f"
+        why = "a SHA-256 has 64 hexadecimal digits"
     raise VmInvalidError(
         "cannot read the SHA-256 of the image",
         why=why,
-        remedy="give the line of the image in the file SHA256SUMS beside it",
+        remedy="pass the image's line from its SHA256SUMS file",
     )

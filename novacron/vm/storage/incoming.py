@@ -1,4 +1,4 @@
-"""Files on their way into a pool: written below ``incoming/``, hashed as they come, holes kept."""
+"""Receives files into a pool's ``incoming/`` directory, hashing them and keeping them sparse."""
 
 from __future__ import annotations
 
@@ -19,21 +19,20 @@ from novacron.vm.storage.pools import Pool, Pools
 BLOCK = 64 * KIB
 ZEROS = bytes(BLOCK)
 BATCH = MIB
-"""Bytes that are worth a thread's turn."""
+"""Enough to justify a call to a worker thread."""
 LOOK_AFTER = 64 * MIB
-"""Bytes between two looks at the free space."""
 
 Progress = Callable[[int, int], None]
-"""Told how many bytes came, and of how many; 0: nobody knows."""
+"""Called with the bytes done and the total, which is 0 if unknown."""
 
 
 class Received(Record):
-    """A whole file that nobody looked into yet. It goes with the node's next start."""
+    """A fully received file, not yet validated. A node restart deletes it."""
 
     pool: str
     path: Path
     name: str
-    """File name that it came with."""
+    """The original file name."""
     source: str
     """The name, or the URL without credentials."""
     sha256: str
@@ -41,7 +40,7 @@ class Received(Record):
 
 
 class Writer:
-    """One new file. All but the constructor blocks: call it in a worker thread, one at a time."""
+    """Writes and hashes a new sparse file. Methods block and are not thread-safe."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -59,7 +58,7 @@ class Writer:
         self._hash.update(data)
         view = memoryview(data)
         while view:
-            # Blocks are those of the file, so that a hole is a hole however the data is cut.
+            # Align blocks to the file, so that holes are found however the data is chunked.
             block = view[: BLOCK - self.size % BLOCK]
             if block[0] or block[-1] or block.tobytes() != ZEROS[: len(block)]:
                 written = 0
@@ -69,7 +68,7 @@ class Writer:
             view = view[len(block) :]
 
     def restart(self) -> None:
-        """Forget what came."""
+        """Discard everything written so far."""
         os.ftruncate(self._descriptor, 0)
         self.size = 0
         self._hash = hashlib.sha256()
@@ -88,11 +87,7 @@ class Writer:
 
 @contextlib.asynccontextmanager
 async def writing(pool: Pool, what: str) -> AsyncIterator[Writer]:
-    """A new file in *pool*, which is removed again where the block fails.
-
-    Raises:
-      VmCapacityError: the disk is full.
-    """
+    """Yield a writer for a new file in *pool*, deleted on error. Raises VmCapacityError if full."""
     writer = Writer(pool.new_place())
     try:
         await trio.to_thread.run_sync(writer.open)
@@ -103,9 +98,9 @@ async def writing(pool: Pool, what: str) -> AsyncIterator[Writer]:
             await trio.to_thread.run_sync(_discard, writer)
         if isinstance(exc, OSError):
             raise VmCapacityError(
-                f"cannot store {what} in the pool {pool.name}",
+                f"cannot store {what} in pool {pool.name}",
                 why=exc.strerror or str(exc),
-                remedy="free space there or use another pool, then try again",
+                remedy="free space in the pool or use another one, then try again",
             ) from exc
         raise
 
@@ -125,12 +120,12 @@ async def receive(
     size: int = 0,
     progress: Progress | None = None,
 ) -> Received:
-    """Keep an upload. *size* is what its sender announced; 0: it did not.
+    """Store an upload in *pool*. *size* is its announced length, or 0 if unknown.
 
     Raises:
-      VmCapacityError: there is too little space.
-      VmInvalidError: fewer or more bytes came than were announced.
-      VmUnavailableError: the pool cannot be used.
+      VmCapacityError: there is not enough space.
+      VmInvalidError: the length differs from *size*.
+      VmUnavailableError: the pool is unavailable.
     """
     await pools.require(pool, size, name)
     async with _closing(chunks), writing(pool, name) as writer:
@@ -153,8 +148,8 @@ async def receive(
             count = f"only {writer.size}" if writer.size < size else "more"
             raise VmInvalidError(
                 f"cannot import {name}",
-                why=f"{size} bytes were announced, and {count} came",
-                remedy="send it again",
+                why=f"expected {size} bytes, but received {count}",
+                remedy="upload the file again",
             )
         digest = await trio.to_thread.run_sync(writer.finish)
     if progress is not None:
@@ -164,7 +159,7 @@ async def receive(
 
 @contextlib.asynccontextmanager
 async def _closing(chunks: AsyncIterable[bytes]) -> AsyncIterator[None]:
-    """A generator that nobody reads to its end would be left to the garbage collector."""
+    """Close *chunks* on exit if it is a generator, instead of leaving it to the collector."""
     try:
         yield
     finally:

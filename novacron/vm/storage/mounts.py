@@ -1,7 +1,4 @@
-"""What the host says about the file system of a directory: where it is mounted, and where it should be.
-
-All functions block.
-"""
+"""Finds where file systems are mounted, and where they should be. All functions block."""
 
 from __future__ import annotations
 
@@ -28,10 +25,10 @@ class _Mount(Record):
 
 
 def mount_points() -> set[Path]:
-    """The directories that a file system is mounted on.
+    """Return the host's mount points.
 
-    A directory that is bind-mounted onto itself does not count: systemd does that for ``ReadWritePaths=``,
-    also to an empty mount point.
+    Bind mounts of a directory onto itself are ignored: systemd creates them for
+    ``ReadWritePaths=``, even on an empty mount point.
     """
     mounts: dict[str, _Mount] = {}
     for line in _lines(MOUNTINFO):
@@ -46,14 +43,13 @@ def mount_points() -> set[Path]:
 
 
 def mount_point_of(directory: Path) -> Path | None:
-    """The mount point that *directory* is at or below; None for the root file system."""
+    """Return the mount point that contains *directory*; None for the root file system."""
     real, mounted = Path(os.path.realpath(directory)), mount_points()
     return next((path for path in (real, *real.parents)[:-1] if path in mounted), None)
 
 
 def missing_mount(directory: Path) -> tuple[Path, Path] | None:
-    """A mount point at or above *directory* that the host declares but has not mounted, and the file that
-    declares it."""
+    """Return a declared but unmounted mount point of *directory*, and the file declaring it."""
     real, mounted = Path(os.path.realpath(directory)), mount_points()
     above = {directory, *directory.parents, real, *real.parents} - {Path("/")}
     for point, declared_in in _declared():

@@ -1,4 +1,4 @@
-"""Disks as QEMU exports them by NBD: a client for one request at a time, and qemu-nbd as a child."""
+"""An NBD client for one request at a time, and qemu-nbd as a child process."""
 
 from __future__ import annotations
 
@@ -27,9 +27,8 @@ BITMAP: Final = "qemu:dirty-bitmap:"
 DIRTY: Final = 1
 """Flag of an extent in the context of a bitmap."""
 LONGEST: Final = GIB
-"""Bytes that one request may concern, where it carries none."""
+"""For a request without a payload."""
 PATIENCE: Final = 120.0
-"""Seconds for one request."""
 FLUSH_SECONDS: Final = 3600.0
 """A flush waits for all that the page cache holds of the disk, which may be tens of GiB."""
 START_DEADLINE: Final = 30.0
@@ -54,15 +53,17 @@ class Extent(Record):
 
 
 class Export:
-    """One disk. Methods raise VmError where the server refuses, trio.BrokenResourceError where it is gone, and
-    trio.TooSlowError; it is of no use after that."""
+    """A client for one NBD export, unusable after any error.
+
+    Methods raise VmError (server error), trio.BrokenResourceError and trio.TooSlowError.
+    """
 
     def __init__(self, stream: trio.abc.Stream) -> None:
         self._stream = stream
 
     @classmethod
     async def open(cls, stream: trio.abc.Stream, name: str, context: str = ALLOCATION) -> Export:
-        """*context*: what :meth:`extents` tells of."""
+        """Negotiate the NBD export *name*; :meth:`extents` reports on the metadata *context*."""
         export = cls(stream)
         with trio.fail_after(PATIENCE):
             await receive_exactly(stream, _GREETING.size)
@@ -86,7 +87,7 @@ class Export:
         await self._ask(_FLUSH, 0, 0)
 
     async def extents(self, offset: int, length: int) -> list[Extent]:
-        """Those that make up a range of :data:`LONGEST` bytes at most."""
+        """Return the block status extents of a range of at most :data:`MAX_RANGE_BYTES`."""
         found = []
         end = offset + length
         while offset < end:
@@ -116,7 +117,7 @@ class Export:
             while True:
                 magic, marks, kind, _ = _REPLY.unpack(await receive_exactly(stream, _REPLY.size))
                 if magic == _SIMPLE_MAGIC:
-                    # Where a chunk has its kind, a simple reply has the number of its error.
+                    # A simple reply has its errno where a structured chunk has its type.
                     if kind:
                         raise _refusal(os.strerror(kind))
                     return found
@@ -134,16 +135,16 @@ def _counted(text: str) -> bytes:
 
 
 def _refusal(why: str) -> VmError:
-    return VmError("QEMU cannot read or write a disk", why=why, remedy="look at its pool")
+    return VmError("QEMU cannot read or write a disk", why=why, remedy="check the disk's pool")
 
 
 async def receive_exactly(stream: trio.abc.ReceiveStream, count: int) -> bytes:
-    """Raises trio.BrokenResourceError: the stream ended before."""
+    """Read exactly *count* bytes. Raises trio.BrokenResourceError at an early EOF."""
     pieces = []
     while count:
         piece = await stream.receive_some(min(count, MIB))
         if not piece:
-            raise trio.BrokenResourceError("the other end has hung up")
+            raise trio.BrokenResourceError("the peer closed the connection")
         pieces.append(piece)
         count -= len(piece)
     return b"".join(pieces)
@@ -151,7 +152,7 @@ async def receive_exactly(stream: trio.abc.ReceiveStream, count: int) -> bytes:
 
 @contextlib.asynccontextmanager
 async def opened(file: str, *options: str, what: str) -> AsyncIterator[Export]:
-    """The qcow2 *file*. What was written and not flushed by the end may be lost."""
+    """Open a qcow2 *file* through qemu-nbd. Writes that are not flushed may be lost."""
     async with served(file, ["--format=qcow2", *options], what) as server:
         yield await Export.open(trio.SocketStream(trio.socket.from_stdlib_socket(server)), "")
 
@@ -160,13 +161,11 @@ async def opened(file: str, *options: str, what: str) -> AsyncIterator[Export]:
 async def served(
     file: str, options: Sequence[str], what: str, nice: int = 0
 ) -> AsyncIterator[socket.socket]:
-    """A connection to an NBD server of *file*."""
+    """Run qemu-nbd on *file* and yield a socket connected to it."""
     program = shutil.which(qemu_img.SERVER)
     if program is None:
-        raise VmUnavailableError(
-            f"cannot {what}", why=f"there is no {qemu_img.SERVER} on this host"
-        )
-    # In a directory of its own: a socket's address has room for a short path alone.
+        raise VmUnavailableError(f"cannot {what}", why=f"{qemu_img.SERVER} is not installed")
+    # A temporary directory, because Unix socket paths must be short.
     with tempfile.TemporaryDirectory(prefix="novacron-") as folder:
         place = Path(folder) / "nbd"
         process = await trio.lowlevel.open_process(
@@ -188,7 +187,7 @@ async def served(
                     yield server
                 except trio.BrokenResourceError as exc:
                     with trio.move_on_after(10 * AGAIN):
-                        why = f"{qemu_img.SERVER} ended with {await process.wait()}"
+                        why = f"{qemu_img.SERVER} exited with status {await process.wait()}"
                         raise VmUnavailableError(f"cannot {what}", why=why) from exc
                     raise
         finally:

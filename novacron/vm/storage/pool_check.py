@@ -16,7 +16,7 @@ from novacron.vm.storage.pools import Pool
 from novacron.vm.storage.volumes import Volume, directory_of, variables_file, volumes_of
 
 _ID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
-_RESTORE = "copy the file back from a backup; or restore a snapshot that does not need it"
+_RESTORE = "restore the file from a backup, or restore a snapshot that does not need it"
 _TRASH = "`novacron pool check --repair` moves it to the trash"
 
 
@@ -32,9 +32,9 @@ class Finding(Record):
 
 
 def compare(vms: Sequence[Vm], images: Sequence[Image], pool: Pool) -> list[Finding]:
-    """What differs in *pool* from the records of all the node's *vms* and *images*. Blocks.
+    """Return the differences between *pool* and the node's VM and image records. Blocks.
 
-    Only ``machines/`` and ``images/`` are read: replicas, the trash and unfinished files have other owners.
+    Only ``machines/`` and ``images/`` are read; replicas, trash and uploads are managed elsewhere.
     """
     found = [finding for vm in vms for finding in _compare_vm(vm, pool)]
     for image in images:
@@ -55,7 +55,7 @@ def compare(vms: Sequence[Vm], images: Sequence[Image], pool: Pool) -> list[Find
 
 def _compare_image(image: Image, pool: Pool) -> Iterator[Finding]:
     file = image_file(image)
-    remedy = "copy the file back from a backup; or delete the image and import it again"
+    remedy = "restore the file from a backup, or delete the image and import it again"
     try:
         size_bytes = pool.place(file).stat().st_size
     except FileNotFoundError:
@@ -100,7 +100,7 @@ def _compare_vm(vm: Vm, pool: Pool) -> Iterator[Finding]:
 
 
 def _other_files(vm: Vm, pool: Pool) -> set[str]:
-    """The files of *vm* that are no volumes: seed, saved memory, state files."""
+    """Return the VM's files other than disk volumes: seed, saved memory, state files."""
     files = {disk.file for disk in vm.disks if disk.kind == "seed" and disk.pool == pool.name}
     if vm.pool == pool.name:
         # By pattern, so that a new kind of file in a snapshot is never taken for an orphan.

@@ -29,15 +29,13 @@ _NO_HARD_LINKS = (errno.EPERM, errno.EOPNOTSUPP, errno.ENOSYS)
 
 
 class NotThePoolError(Exception):
-    """The directory is not the configured pool; the argument says how that is known."""
+    """The directory is not the configured pool; the argument gives the reason."""
 
 
 def read_identity(directory: Path) -> str:
-    """The identity in *directory*; empty if it has none.
+    """Return the pool id stored in *directory*, or an empty string.
 
-    Raises:
-      NotThePoolError: the file is damaged.
-      OSError: the directory is missing or cannot be read.
+    Raises PoolMismatchError if the file is corrupt, and OSError if the directory is unreadable.
     """
     path = directory / IDENTITY_FILE
     try:
@@ -47,16 +45,15 @@ def read_identity(directory: Path) -> str:
         os.stat(directory)
         return ""
     except json.JSONDecodeError as exc:
-        raise NotThePoolError(f"{path} is damaged: line {exc.lineno} is not valid JSON") from None
+        raise NotThePoolError(f"{path} is corrupt: line {exc.lineno} is not valid JSON") from None
     except (ValueError, KeyError, TypeError, AttributeError):
-        raise NotThePoolError(f'{path} is damaged: it has no "id" with a UUID') from None
+        raise NotThePoolError(f'{path} is corrupt: it has no "id" with a UUID') from None
 
 
 def read_stamp(directory: Path) -> str:
-    """When the identity file's inode last changed, which no program that copies files can preserve. Empty if
-    there is no such file."""
+    """Return the identity file's ctime, which no copy can preserve; empty if it is missing."""
     try:
-        # Opening makes an NFS client ask its server.
+        # Opening makes an NFS client revalidate with its server.
         with open(directory / IDENTITY_FILE, "rb") as file:
             return str(os.fstat(file.fileno()).st_ctime_ns)
     except FileNotFoundError:
@@ -64,10 +61,9 @@ def read_stamp(directory: Path) -> str:
 
 
 def create_identity(directory: Path) -> str:
-    """Give *directory* an identity unless it has one, and return the one it has then.
+    """Create a pool id in *directory* unless one exists, and return the id.
 
-    link() fails if the name exists, also on NFS: of two nodes that do this at once, one wins, and both
-    return the winner's identity.
+    link() fails if the name exists, also on NFS, so two racing nodes both return the winner's id.
     """
     path = directory / IDENTITY_FILE
     draft = directory / f".{IDENTITY_FILE}.{secrets.token_hex(8)}"
@@ -83,7 +79,7 @@ def create_identity(directory: Path) -> str:
 
 
 def replace_identity(directory: Path) -> str:
-    """Replace a damaged identity by a new one, and return that."""
+    """Replace a corrupt pool id with a new one, and return it."""
     write_durably(directory / IDENTITY_FILE, _new_content(), mode=0o644)
     return read_identity(directory)
 
@@ -128,12 +124,12 @@ class KnownPools:
             return self._load().get(name)
 
     def identity(self, name: str) -> str:
-        """The remembered identity, as far as the file was read. Does not block."""
+        """Return a pool's remembered id, if the file was already loaded. Does not block."""
         known = (self._pools or {}).get(name)
         return known.id if known else ""
 
     def remember(self, name: str, known: KnownPool) -> None:
-        """Saves only what changed. On a full disk the pool must keep working: the next call tries again."""
+        """Save a pool's identity if it changed. After a failure, the next call retries."""
         with self._lock:
             pools = self._load()
             if pools.get(name) == known and not self._unsaved:
@@ -160,31 +156,29 @@ class KnownPools:
             except FileNotFoundError:
                 self._pools = {}
             except (ValueError, KeyError, TypeError, AttributeError):
-                log.warning("%s is damaged; the pools are adopted again", self._path)
+                log.warning("%s is corrupt; adopting the pools again", self._path)
                 self._pools = {}
         return self._pools
 
 
 def check_mounted(directory: Path, seen_mount_point: str, below: Path) -> None:
-    """Raises NotThePoolError: the host declares a file system for *directory* *below* that path, or had one
-    there before, that is not mounted now."""
+    """Raise PoolMismatchError if a declared or previously seen mount of *directory* is absent.
+
+    Declared mount points that also contain *below* are ignored.
+    """
     missing = mounts.missing_mount(directory)
     if missing and not below.is_relative_to(missing[0]):
         raise NotThePoolError(f"{missing[0]} is not mounted, although {missing[1]} declares it")
     if seen_mount_point and Path(seen_mount_point) not in mounts.mount_points():
-        raise NotThePoolError(f"{seen_mount_point} is not mounted any more")
+        raise NotThePoolError(f"{seen_mount_point} is no longer mounted")
 
 
 def check_contents(directory: Path, recorded: Mapping[str, str], *, lenient: bool) -> None:
-    """Compare a directory that the node sees for the first time with the node's records.
+    """Raise PoolMismatchError if a newly seen directory lacks too many recorded files.
 
-    Earlier releases created VMs in an empty mount point, so finding one VM proves little: most of them must be
-    there. One is enough if the directory is itself mounted, or with *lenient*.
-
-    Args:
-      recorded: The name of each VM and image of the pool, by its path relative to *directory*.
-
-    Raises NotThePoolError: too much is missing.
+    Earlier releases created VMs in an empty mount point, so most files must be present. One is
+    enough if the directory is itself a mount point, or with *lenient*. *recorded* maps each VM's
+    and image's path, relative to *directory*, to its name.
     """
     missing = sorted(name for file, name in recorded.items() if not (directory / file).exists())
     present = len(recorded) - len(missing)
