@@ -1,6 +1,6 @@
-"""Reports about hosts and machines, as records of gossip: a change is reported once, and nobody has to ask.
+"""Gossips host and VM reports, so that each change is sent once and nodes need not poll.
 
-A node has the records ``host``, ``vm/ID`` for each machine, and ``number``, which it writes last.
+A node has the records ``host``, ``vm/ID`` for each VM, and ``number``, which it writes last.
 """
 
 from __future__ import annotations
@@ -25,18 +25,14 @@ from novacron.orchestration.hosts.neighbours import EVERY, Neighbours
 log = logging.getLogger("novacron.orchestration")
 
 GATHER: Final = 0.2
-"""Seconds after a report for which events are gathered: a task has many."""
 BATCH: Final = 50
-"""Records of one commit."""
 HOST: Final = "host"
 VM: Final = "vm/"
 NUMBER: Final = "number"
 
 
 class Reports:
-    """Args:
-    report: As for :class:`~novacron.orchestration.hosts.neighbours.Neighbours`.
-    """
+    """Publishes this node's gossip reports and receives those of other nodes."""
 
     def __init__(
         self,
@@ -61,7 +57,7 @@ class Reports:
     # --- This node -------------------------------------------------------------------------------
 
     async def _report_always(self) -> None:
-        """Reports the VMs that had an event, and now and then all: some fields change without one."""
+        """Publish VMs on each event, and all periodically: some fields change without an event."""
         written = await self._records(self._neighbours.own.id)
         number, complete_at = None, trio.current_time()
         while True:
@@ -73,7 +69,9 @@ class Reports:
             try:
                 await self._publish(report, written)
             except StateError as exc:
-                log.warning("other nodes have to ask this one for its machines: %s", exc)
+                log.warning(
+                    "cannot gossip this node's VMs, so other nodes must poll for them: %s", exc
+                )
                 await self._store.delete(self._own + NUMBER)
                 written.pop(NUMBER, None)
                 await trio.sleep(EVERY)
@@ -82,8 +80,10 @@ class Reports:
                 await self._events.wait_past(number - 1)
 
     async def _publish(self, report: HostReport, written: dict[str, bytes]) -> None:
-        """Write what differs from *written*. A new number alone is news only in a complete report: each step
-        of a task makes one."""
+        """Write the parts of a report that differ from *written*.
+
+        A new version alone is written only for a full report, as each task step increments it.
+        """
         wanted: dict[str, bytes | None] = {VM + id: None for id in report.removed or ()}
         if report.vms is not None:
             wanted = {key: None for key in written if key.startswith(VM)}
@@ -115,12 +115,12 @@ class Reports:
         listing = await self._store.list(prefix_of(node), "eventual")
         return {entry.key.removeprefix(prefix_of(node)): entry.value for entry in listing.entries}
 
-    # --- The others ------------------------------------------------------------------------------
+    # --- Other nodes ------------------------------------------------------------------------------
 
     async def _follow(self) -> None:
         listing = await self._store.list(PREFIX, "eventual")
         changes: Sequence[Entry | Change] = listing.entries
-        # The changes of the nodes whose earlier records are known, until their number follows.
+        # Per node whose earlier records are known: its changes, until its version arrives.
         unread: dict[str, dict[str, bytes | None]] = {}
         async with self._store.watch(PREFIX, listing.revision) as watch:
             while True:
@@ -144,16 +144,15 @@ class Reports:
 
 
 def _steady(record: bytes) -> JsonObject:
-    """A host without its round trips and free bytes, which differ at each look: who needs these asks."""
+    """Return a host record without round-trip times and free bytes, which always change."""
     host = json.loads(record)
     return {**host, "sees": sorted(host["sees"]), "pools": [pool["name"] for pool in host["pools"]]}
 
 
 def _read(records: Mapping[str, bytes | None], *, complete: bool) -> HostReport | None:
-    """As their node would answer; None: host or number is missing, or they mean nothing here.
+    """Build a host report from gossip records, or return None if they are partial or invalid.
 
-    Args:
-      complete: Whether these are all its VMs, or those that have changed.
+    *complete* says whether they hold all of the node's VMs or only the changed ones.
     """
     try:
         of_vms = {key.removeprefix(VM): one for key, one in records.items() if key.startswith(VM)}

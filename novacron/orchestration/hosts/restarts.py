@@ -1,4 +1,4 @@
-"""Following work on another node across its restart."""
+"""Retries reads from another node across its restart."""
 
 from __future__ import annotations
 
@@ -13,14 +13,13 @@ from novacron.orchestration.hosts.forwarder import PeerUnansweredError
 T = TypeVar("T")
 
 RESTART_SECONDS: Final = 120.0
-"""As long as a command waits for a node."""
 RETRY_SECONDS: Final = 1.0
 
 
 async def read_patiently(read: Callable[[], Awaitable[T]]) -> T:
-    """Repeat *read*, which must change nothing, while its node is away or starting.
+    """Retry a side-effect-free *read* while its node is unavailable or starting.
 
-    Raises PeerUnansweredError: for longer than :data:`RESTART_SECONDS`.
+    Raises PeerUnansweredError after :data:`RESTART_SECONDS`.
     """
     deadline: float | None = None
     while True:

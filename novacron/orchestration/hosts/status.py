@@ -1,4 +1,4 @@
-"""The status of a host, which other nodes use to place and find machines."""
+"""The status of a host, which other nodes use to place and find VMs."""
 
 from __future__ import annotations
 
@@ -23,29 +23,27 @@ class HeldImage(Record):
     """An image that other nodes may fetch."""
 
     id: str
-    """On that node alone."""
+    """Valid only on that node."""
     name: str
     kind: str
     sha256: str
-    """The same wherever the image is."""
     file_bytes: int
 
 
 class HostStatus(Record):
-    """One host. What a node of another release leaves out is as the defaults say."""
+    """The status of one host. Fields that another release omits take their defaults."""
 
     id: str
-    """The id of its node."""
+    """The node's id."""
     name: str
     version: str
-    """The release that runs there."""
     cordoned: bool = False
     reason: str = ""
     until: float | None = None
-    """When the cordon ends by itself, in seconds since the epoch."""
+    """When the cordon expires, in seconds since the epoch."""
     memory_bytes: int = 0
     memory_limit_bytes: int = 0
-    """The limit for all running machines together."""
+    """The limit for all running VMs together."""
     memory_committed_bytes: int = 0
     cpus: int = 0
     cpus_limit: int = 0
@@ -56,23 +54,23 @@ class HostStatus(Record):
     cpu_features: Sequence[str] = ()
     """As the kernel names them."""
     accelerator: str = ""
-    """kvm or tcg; empty until a machine was started there."""
+    """kvm or tcg; empty until a VM has been started there."""
     network_bps: int = 0
-    """The speed of its fastest link; 0: unknown, as on most hosts that are machines themselves."""
+    """Bits per second of the fastest link; 0 if unknown, as on most virtual hosts."""
     labels: Mapping[str, str] = {}
     mode: str = ""
     """The network mode of the node."""
     images: Sequence[HeldImage] = ()
     sees: Mapping[str, float | None] = {}
-    """Ids of the nodes that it has a session with, and the seconds there and back; None: not measured."""
+    """Round-trip seconds to each node with a session, by id; None if not measured."""
     kvm_features: Sequence[str] = ()
     """The CPU features that KVM can give a guest, as QEMU names them; empty: not known."""
     machine_types: Sequence[str] = ()
-    """Those of its QEMU; empty: not known."""
+    """The machine types of the host's QEMU; empty if unknown."""
     has_qemu: bool = True
-    """False: it runs no VMs, and does not limit their hardware."""
+    """If false, the host runs no VMs and does not constrain their hardware."""
     spec_version: int = FIRST_SPEC_VERSION
-    """The newest VM spec that it can hold."""
+    """The newest VM spec version that the node supports."""
     reserves_names: bool = False
     """Whether its VMs are in the collection ``vm-names``."""
 
@@ -84,14 +82,14 @@ class HostStatus(Record):
 
 
 def read_host(told: Mapping[str, Any]) -> HostStatus:
-    """Raises TypeError, ValueError, KeyError: it means nothing here."""
+    """Parse a peer's host status. Raises TypeError, ValueError or KeyError if it is invalid."""
     pools = [PoolSpace._read(pool) for pool in told["pools"]]
     images = [HeldImage._read(image) for image in told.get("images", ())]
     host = HostStatus._read({**told, "pools": pools, "images": images})
     for field, default in HostStatus._defaults.items():
         wanted = (list, tuple) if isinstance(default, tuple) else type(default)
         if default is not None and not isinstance(getattr(host, field), wanted):
-            raise ValueError(f"{field} is no {type(default).__name__}")
+            raise ValueError(f"{field} is not of type {type(default).__name__}")
     return host
 
 
@@ -102,7 +100,7 @@ class Processor(Record):
 
 
 def processor(cpuinfo: str) -> Processor:
-    """The first processor in ``/proc/cpuinfo``: a host has one kind."""
+    """Parse the first CPU in ``/proc/cpuinfo``; all CPUs of a host are alike."""
     found: dict[str, str] = {}
     for line in cpuinfo.splitlines():
         name, colon, value = line.partition(":")

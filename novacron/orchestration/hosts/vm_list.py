@@ -1,4 +1,4 @@
-"""A node's VMs as its API lists them, indexed so that a create reads only those that concern it."""
+"""A node's VMs as its API lists them, indexed so that placement reads only the relevant ones."""
 
 from __future__ import annotations
 
@@ -8,11 +8,11 @@ from typing import Final
 from novacron.component import JsonObject
 
 RUNNING_STATES: Final = ("running", "paused")
-"""States of VMs that take vCPUs and memory."""
+"""States in which a VM uses vCPUs and memory."""
 
 
 class VmList:
-    """Immutable: reports and answers of different versions share their entries."""
+    """An immutable, indexed list of VMs. Successive versions share their entries."""
 
     __slots__ = ("_by_id", "_index")
 
@@ -37,7 +37,7 @@ class VmList:
         return self._indexed("running")
 
     def concerning(self, name: str, related: Iterable[str]) -> list[JsonObject]:
-        """Those that count in placing a VM *name* which is to be near to or away from the VMs *related*."""
+        """Return the VMs that affect placing VM *name*, whose affinity rules name *related*."""
         found = [*self._indexed("away_from", name.lower()), *self._indexed("network")]
         found += [vm for other in related for vm in self.named(other)]
         return list({vm["id"]: vm for vm in found}.values())

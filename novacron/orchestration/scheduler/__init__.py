@@ -1,1 +1,1 @@
-"""Carries out the decisions of :mod:`novacron.placement`: places new machines, rebalances running ones."""
+"""Carries out :mod:`novacron.placement` decisions: places new VMs and rebalances running ones."""

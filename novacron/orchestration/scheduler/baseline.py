@@ -1,7 +1,6 @@
-"""The CPU model and machine type with which a VM can migrate to every node. Pure.
+"""The CPU model and machine type with which a VM can migrate to every node.
 
-A host is None if nothing is known of it. Such a host, and one whose node is of an earlier release, gets
-the most careful guess.
+An unknown host is None. It gets the most conservative guess, as does one of an older release.
 """
 
 from __future__ import annotations
@@ -15,13 +14,13 @@ from novacron.vm.qemu.machine_types import BASELINE, common_machine_type
 
 
 def common_model(hosts: Iterable[HostStatus | None], wanted: str | None = None) -> str:
-    """The CPU model *wanted* as QEMU takes it; None or ``auto``: the best that all *hosts* have."""
+    """Return QEMU's name for a CPU model; None or ``auto`` picks the best common to *hosts*."""
     offered = [_certain_features(host) for host in hosts if host is None or host.has_qemu]
     return expand_model(wanted or AUTO, offered or [frozenset()])
 
 
 def common_type(qemu: Qemu, others: Iterable[HostStatus | None]) -> str:
-    """The newest machine type of this host's *qemu* that the *others* have too."""
+    """Return the newest machine type that this host's QEMU and all *others* support."""
     return common_machine_type(
         qemu,
         (
@@ -33,21 +32,21 @@ def common_type(qemu: Qemu, others: Iterable[HostStatus | None]) -> str:
 
 
 def possible_features(host: HostStatus) -> frozenset[str]:
-    """The CPU features for which *host* is not ruled out as the place of a VM."""
-    # Operators write a flag as the kernel does or as QEMU does: sha_ni, sha-ni.
+    """Return the CPU features that *host* may be able to give a VM."""
+    # Operators write a flag in the kernel's spelling or in QEMU's: sha_ni, sha-ni.
     flags = {*host.cpu_features, *(flag.replace("_", "-") for flag in host.cpu_features)}
     if host.accelerator != "kvm":
-        # An emulated CPU has what QEMU can do, whatever the host's.
+        # An emulated CPU has whatever QEMU implements, regardless of the host's.
         return frozenset((*flags, *LEVELS[0], *MITIGATIONS))
     if host.kvm_features:
         return frozenset(host.kvm_features).union(flags.difference(LEVELS[0], MITIGATIONS))
-    # The check before a migration has the last word.
+    # The migration's preflight check makes the final decision.
     return frozenset((*flags, *MITIGATIONS))
 
 
 def _certain_features(host: HostStatus | None) -> frozenset[str]:
     if host is None or host.accelerator != "kvm":
-        # What an emulated CPU has depends on the release of QEMU.
+        # The features of an emulated CPU depend on the QEMU version.
         return frozenset()
     # The kernel's flags tell the level, but not which mitigations KVM passes on.
     return frozenset(host.kvm_features or set(host.cpu_features).intersection(LEVELS[0]))

@@ -1,4 +1,4 @@
-"""Hosts and machines as :mod:`novacron.placement` judges them, and its decisions as they are shown."""
+"""Converts hosts and VMs to :mod:`novacron.placement` inputs, and its decisions to JSON."""
 
 from __future__ import annotations
 
@@ -26,25 +26,25 @@ if TYPE_CHECKING:
 
 
 async def fleet(hosts: Iterable[Host], full: float) -> Fleet:
-    """In a thread: the first one imports numpy, for a tenth of a second."""
+    """Build a placement fleet in a thread, as the first call imports numpy (0.1 s)."""
     return await trio.to_thread.run_sync(partial(_fleet, list(hosts), full))
 
 
 def _fleet(hosts: Sequence[Host], full: float) -> Fleet:
     from novacron.placement.core import Fleet
 
-    # The same order from wherever it is asked: that of their names.
+    # Sort by name, so that every node uses the same order.
     return Fleet(sorted(hosts, key=lambda host: (host.name.lower(), host.id)), full=full)
 
 
 def host_of(status: HostStatus, machines: Iterable[JsonObject], barred: str = "") -> Host:
-    """*barred*: why it takes none now."""
+    """Convert a host's status to a placement input. *barred* is why it accepts no VMs."""
     if status.cordoned:
         barred = "it is cordoned" + (f": {status.reason}" if status.reason else "")
     machines = list(machines)
     speed = status.network_bps or inf
     free = {
-        # An older node says nothing of its processors.
+        # An older release does not report its vCPUs.
         CPUS: status.cpus_limit - status.cpus_committed if status.cpus_limit else inf,
         MEMORY: status.memory_limit_bytes - status.memory_committed_bytes,
         NETWORK: speed
@@ -76,19 +76,19 @@ def host_of(status: HostStatus, machines: Iterable[JsonObject], barred: str = ""
 def host_of_neighbour(
     one: Neighbour, *, takes_calls: bool = True, vms: Iterable[JsonObject] | None = None
 ) -> Host:
-    """Args:
-    takes_calls: Whether a node of an older release will not do: it takes machines that move, and no calls.
-    vms: Those of its VMs that count; None: all.
+    """Convert a peer's state to a placement input, counting only *vms* if given.
+
+    *needs_forwarding* bars older releases, which accept migrations but no forwarded calls.
     """
     status = one.host or HostStatus(one.node.id, one.node.name, "")
-    barred = "it does not answer" if one.state == "silent" else ""
+    barred = "node is unreachable" if one.state == "silent" else ""
     if one.state == "older" and takes_calls:
-        barred = f"its release, {status.version}, takes no machines from here"
+        barred = f"release {status.version} cannot create VMs for other nodes"
     return host_of(status, one.machines if vms is None else vms, barred)
 
 
 def need_of(machine: Vm, own: HostStatus, *, runs: bool) -> Need:
-    """One of this host. If it does not run it takes no processors and no memory."""
+    """Return the placement needs of a local VM; a stopped one needs no vCPUs or memory."""
     shared = {pool.name for pool in own.pools if pool.shared}
     data: Counter[str] = Counter()
     for one in machine.disks:
@@ -112,11 +112,11 @@ def need_of(machine: Vm, own: HostStatus, *, runs: bool) -> Need:
 
 
 def need_of_listed(vm: JsonObject) -> Need:
-    """The same of one that runs on any node, as a list shows it."""
+    """Return the placement needs of a running VM from its list entry."""
     return Need(
         vm["name"],
         {CPUS: vm["cpus"], MEMORY: vm["memory_bytes"], NETWORK: vm.get("network_bps", 0)},
-        # An older node says nothing of these.
+        # An older release omits these fields.
         Demands(
             labels=frozenset(vm.get("where", {}).items()), spec_version=version_of_settings(vm)
         ),
@@ -126,7 +126,7 @@ def need_of_listed(vm: JsonObject) -> Need:
 
 
 def shown(name: str, decision: Decision, names: Mapping[str, str]) -> JsonObject:
-    """A decision about the machine *name*. *names*: of the nodes, by their ids."""
+    """Return the placement decision for VM *name* as JSON. *names* maps node ids to names."""
     best = decision.host
     return {
         "vm": name,

@@ -1,4 +1,4 @@
-"""Emptying a node of its machines, and having them back."""
+"""Drains a node by migrating its VMs away, and migrates them back afterwards."""
 
 from __future__ import annotations
 
@@ -40,9 +40,8 @@ if TYPE_CHECKING:
 log = logging.getLogger("novacron.orchestration")
 
 SHUTDOWN: Final = "its host shuts down; this ends when the node starts again"
-"""The reason by which a node knows the cordon that is its own to end."""
+"""Stored and compared: identifies the cordon that the node lifts itself on restart."""
 REUNION: Final = 60.0
-"""Seconds that a node waits for all others after its start, before it asks those that are there."""
 FIRST_RETRY_SECONDS: Final = 1.0
 LONGEST_RETRY_SECONDS: Final = 15.0
 
@@ -59,7 +58,7 @@ class Undrain(TaskArguments):
 
 
 class ReturnRequest(PeerMessage):
-    """Migrate back the VMs that the caller's drain brought."""
+    """Migrate back the VMs that arrived when the caller was drained."""
 
     look: bool = False
     """Start nothing; only report."""
@@ -67,7 +66,7 @@ class ReturnRequest(PeerMessage):
 
 class ReturnResponse(PeerMessage):
     left: tuple[str, ...]
-    """Names of the VMs that are on their way."""
+    """Names of the VMs that are migrating back."""
     stayed: tuple[str, ...]
     """The VMs that stay, each with the reason."""
 
@@ -78,9 +77,9 @@ RETURN: Final = PeerCall("vm.return", ReturnRequest, ReturnResponse)
 class _Placement(Record):
     node: Node | None
     why: str
-    """What speaks against the node, or why there is none."""
+    """A drawback of the chosen node, or why there is none."""
     may_change: bool = False
-    """Whether a node that gave no answer might take the VM."""
+    """Whether an unreachable node might accept the VM later."""
 
 
 class Drains:
@@ -115,7 +114,7 @@ class Drains:
         RETURN.serve(peers, self._return_vms)
 
     async def drain(self, wanted: DrainNode, caller: str) -> Task:
-        """Let no machine come any more, and move those that are here to other nodes."""
+        """Cordon this node and queue a task that migrates its VMs to other nodes."""
         if wanted.to is not None:
             await self._peers.find(wanted.to)
         self._shuts_down |= wanted.for_shutdown
@@ -126,12 +125,12 @@ class Drains:
                     await self._tasks.cancel(task["id"])
             elif task["kind"] in (Drain.KIND, Undrain.KIND):
                 raise VmConflictError(
-                    "this node is being drained or undrained already",
-                    why=f"by the task {task['id'][:8]}",
-                    remedy=f"wait for it, or end it: novacron task cancel {task['id'][:8]}",
+                    "this node is already being drained or undrained",
+                    why=f"task {task['id'][:8]} is running",
+                    remedy=f"wait for the task, or cancel it: novacron task cancel {task['id'][:8]}",
                 )
         if not wanted.for_shutdown:
-            await self._admission.cordon(wanted.reason or "it is drained")
+            await self._admission.cordon(wanted.reason or "drained")
         elif self._machines(for_shutdown=True) and not self._admission.view([])["cordoned"]:
             await self._admission.cordon(SHUTDOWN)
         return await self._tasks.enqueue(
@@ -152,13 +151,13 @@ class Drains:
             if self._was_shut_down():
                 await self.undrain("")
         except NovaCronError as exc:
-            log.warning("machines that left for a shutdown stay where they are: %s", exc)
+            log.warning("cannot migrate back the VMs that left for a shutdown: %s", exc)
 
     def _was_shut_down(self) -> bool:
         return not self._shuts_down and self._admission.view([])["reason"] == SHUTDOWN
 
     async def undrain(self, caller: str) -> Task:
-        """Let machines come again, and have those back that :meth:`drain` moved away."""
+        """Uncordon this node and migrate back the VMs that :meth:`drain` moved away."""
         for task in self._tasks.list("active"):
             if task["kind"] == Drain.KIND:
                 with contextlib.suppress(VmConflictError):
@@ -167,7 +166,7 @@ class Drains:
         return await self._tasks.enqueue(Undrain(), "", caller=caller)
 
     async def plan(self, wanted: DrainNode) -> JsonObject:
-        """Where each machine would go, without moving any."""
+        """Return where a drain would migrate each VM, without migrating any."""
         moves = []
         times = Timetable(self._peers, self._migration)
         others = await self._others(wanted.to)
@@ -190,7 +189,7 @@ class Drains:
             again = set()
             for machine in pending:
                 stayed.pop(machine.name, None)
-                context.progress(f"moving {machine.name}", len(moved), total, "machines")
+                context.progress(f"migrating {machine.name}", len(moved), total, "machines")
                 why, may_change = await self._evacuate(machine, arguments.to, context.task.caller)
                 if not why:
                     moved.append(machine.name)
@@ -199,7 +198,7 @@ class Drains:
                 stayed[machine.name] = why
                 if may_change:
                     again.add(machine.id)
-            # An operator can drain again; a host that shuts down has this one chance.
+            # An operator can drain again, but a host that is shutting down has only this chance.
             if (
                 not (for_shutdown and again)
                 or trio.current_time() - last_success >= self._retry_seconds
@@ -212,23 +211,23 @@ class Drains:
             pending = [one for one in self._machines(for_shutdown=True) if one.id in again]
         if stayed:
             raise VmError(
-                f"{len(stayed)} of {total} virtual machines are still on this node",
+                f"{len(stayed)} of {total} VMs are still on this node",
                 why=_reasons(stayed),
-                remedy="none is needed: they shut down with the host and start again with it"
+                remedy="no action is needed: the VMs stop and restart with the host"
                 if for_shutdown
-                else "mend that and drain again, or shut them down and delete or export them",
+                else "fix the cause and drain again, or stop the VMs and delete or export them",
             )
         await context.commit(result={"moved": moved})
 
     async def _evacuate(self, machine: Vm, to: str | None, caller: str) -> tuple[str, bool]:
-        """Why *machine* stayed here, empty where it is gone; and whether another attempt might succeed."""
+        """Migrate a VM to the best node; return the error, if any, and whether to retry."""
         node, why, may_change = await self._place(machine, await self._others(to))
         if node is None:
             return why, may_change
         return await self._move(machine, node, caller), True
 
     async def _move(self, machine: Vm, node: Node, caller: str) -> str:
-        """Why *machine* stayed here; empty where it is gone."""
+        """Migrate a VM to *node*; return the error text, or an empty string on success."""
         try:
             task = await self._migration.migrate(
                 MigrateVm(vm=machine.id, to=node.id), caller, drained=True
@@ -244,10 +243,10 @@ class Drains:
         if done.state == "done":
             return ""
         error = done.error or {}
-        return error.get("why") or error.get("what") or f"its move was {done.state}"
+        return error.get("why") or error.get("what") or f"the migration ended as {done.state}"
 
     def _machines(self, *, for_shutdown: bool) -> list[Vm]:
-        """Those that run first: they are what others miss."""
+        """Return the VMs that a drain migrates, running ones first."""
         return sorted(
             (
                 one
@@ -260,8 +259,7 @@ class Drains:
         )
 
     async def _place(self, machine: Vm, fleet: Fleet) -> _Placement:
-        """The best node that takes *machine*, which is there from now on, and what speaks against it; or why
-        none does."""
+        """Choose a node that accepts the VM and reserve its capacity in *fleet*."""
         own = await self._own.status()
         need = need_of(machine, own, runs=machine.id in self._power.guests)
         if machine.id in self._power.guests:
@@ -269,9 +267,9 @@ class Drains:
         decision = fleet.decide(need)
         beside = ""
         if not decision.candidates:
-            # For the time of the work on this host: `undrain` has it back.
+            # Ignore anti-affinity during the maintenance: `undrain` migrates the VM back.
             decision = fleet.decide(need._replace(apart=False))
-            beside = "beside a machine that it is to be apart from: no other node will do"
+            beside = "violates an anti-affinity rule because no other node fits"
         refusals = []
         may_change = any(one.state == "silent" for one in self._neighbours.known())
         ids = [one.host.id for one in decision.candidates]
@@ -288,10 +286,9 @@ class Drains:
             return _Placement(Node(host.id, host.name), beside)
         names = {host.id: host.name for host in fleet.hosts}
         refusals += [f"{names[id]}: {why}" for id, why in decision.excluded.items()]
-        return _Placement(None, "; ".join(refusals) or "there is no other node", may_change)
+        return _Placement(None, "; ".join(refusals) or "the cluster has no other node", may_change)
 
     async def _others(self, to: str | None) -> Fleet:
-        """The hosts that machines may go to."""
         only = await self._peers.find(to) if to else None
         neighbours = await self._neighbours.look()
         hosts = [
@@ -308,18 +305,20 @@ class Drains:
         free = view["memory_limit_bytes"] - view["memory_committed_bytes"]
         return Room(cordoned=view["cordoned"], free_bytes=free)
 
-    # --- Coming back -------------------------------------------------------------------------------
+    # --- Undraining - -------------------------------------------------------------------------------
 
     async def _undrain(self, context: TaskContext, arguments: Undrain) -> None:
-        """Each node sends back what it was given by this one's drain."""
+        """Ask each node to migrate back the VMs that this node's drain sent to it."""
         stayed: list[str] = []
         for node in self._peers.all():
-            context.progress(f"asking {node.name} for machines of this node")
+            context.progress(f"asking {node.name} to migrate VMs back")
             try:
                 answer = await RETURN.call(self._peers, node.id, ReturnRequest())
                 expected = set(answer.left)
                 while answer.left:
-                    context.progress(f"{node.name} sends {', '.join(answer.left[:5])}")
+                    context.progress(
+                        f"migrating {', '.join(answer.left[:5])} back from {node.name}"
+                    )
                     await trio.sleep(1)
                     answer = await read_patiently(
                         partial(RETURN.call, self._peers, node.id, ReturnRequest(look=True))
@@ -329,7 +328,7 @@ class Drains:
                 expected -= {vm.name for vm in self._inventory.machines.values()}
                 expected -= {line.partition(": ")[0] for line in answer.stayed}
                 stayed += [
-                    f"{name}: it has not come back; see `novacron task list --all`"
+                    f"{name}: not migrated back; see `novacron task list --all`"
                     for name in sorted(expected)
                 ]
             except NovaCronError as exc:
@@ -337,7 +336,7 @@ class Drains:
         await context.commit(result={"stayed": stayed})
 
     async def _return_vms(self, node: str, request: ReturnRequest) -> ReturnResponse:
-        """Send back what came from *node* when that was drained; with ``look``, say what is under way."""
+        """Migrate back the VMs that *node*'s drain sent here; with ``look``, only report."""
         left, stayed = [], []
         for machine in list(self._inventory.machines.values()):
             move = machine.move
@@ -357,7 +356,7 @@ class Drains:
             if under_way:
                 left.append(machine.name)
             else:
-                stayed.append(f"{machine.name}: see `novacron task list` there")
+                stayed.append(f"{machine.name}: run `novacron task list` on its current node")
         return ReturnResponse(left=tuple(left), stayed=tuple(stayed))
 
 

@@ -1,4 +1,4 @@
-"""Images that a machine starts from, brought from a node that has them."""
+"""Fetches the images that a VM needs from other nodes."""
 
 from __future__ import annotations
 
@@ -30,10 +30,9 @@ from novacron.vm.storage.images import image_file
 from novacron.vm.storage.pools import LOCAL, Pools
 
 UNOPENED: Final = 64
-"""Streams that were asked for and not opened yet; past it the oldest is forgotten."""
 
 PARTS: Final = {"image": "disk", "iso": "iso", "kernel": "boot", "initrd": "boot"}
-"""Fields of a new machine that name an image, and its kind."""
+"""The image kind for each field of a new VM that names an image."""
 
 
 class ImageRequest(PeerMessage):
@@ -73,17 +72,14 @@ class ImageFetcher:
         self._reconciler = cluster_images.reconciler
         self._peers = peers
         self._turns: defaultdict[str, trio.Lock] = defaultdict(trio.Lock)
-        """By the image's hash: two machines that start from one image fetch it once."""
+        """By image hash, so that two VMs with the same image fetch it once."""
         self._unopened: list[str] = []
         SEND.serve(peers, self._answer)
 
-    # --- Which there are -------------------------------------------------------------------------
+    # --- Lookup -------- -------------------------------------------------------------------------
 
     async def needed(self, wanted: CreateVm) -> dict[str, HeldImage]:
-        """The images that *wanted* starts from, by field.
-
-        Raises VmNotFoundError, VmInvalidError: no node has such an image, or its name is ambiguous.
-        """
+        """Return the images that a new VM uses, by field. Raises VmNotFoundError, VmInvalidError."""
         return {
             field: _held((await self._find(reference, kind))[0].image)
             for field, kind in PARTS.items()
@@ -111,10 +107,10 @@ class ImageFetcher:
         return [copy for copy in self._catalog.copies(listed) if copy.image.kind == kind]
 
     async def locate(self, wanted: CreateVm) -> tuple[CreateVm, Sequence[Source]]:
-        """*wanted* with the ids of this node's images, and the sources of those that it has to fetch first
-        and names by their hashes.
+        """Resolve a new VM's images to local ids, or to hashes with the sources to fetch from.
 
-        Raises VmError: an image is unknown, ambiguous, being deleted, or only on nodes that are down.
+        Raises VmError if an image is unknown, ambiguous, being deleted, or only on unreachable
+        nodes.
         """
         references, sources = {}, []
         for field, kind in PARTS.items():
@@ -128,14 +124,14 @@ class ImageFetcher:
         return wanted.model_copy(update=references), sources
 
     async def _local(self, copies: Sequence[Copy], pool: str) -> Image | None:
-        """The best of *copies* for a VM in *pool*, or else any image here with their content."""
+        """Return the best local copy of an image for a VM in *pool*, if there is one."""
         meant, known = copies[0].image, self._inventory.images
         ids = {copy.image.id for copy in copies}
         if any(self._catalog.is_held(copy.image) for copy in copies):
             raise VmConflictError(
-                f"cannot use the image {meant.name}",
-                why="it is being deleted",
-                remedy="choose another; `novacron image list` shows whether it is gone",
+                f"cannot use image {meant.name}",
+                why="the image is being deleted",
+                remedy="choose another image from `novacron image list`",
             )
         if ids.isdisjoint(known) or any(copy.shared for copy in copies):
             for id in ids - known.keys():
@@ -165,9 +161,9 @@ class ImageFetcher:
                     return Source(node, _held(one)._replace(name=image.name))
         nodes = {copy.node.name for copy in self._copies(image.kind) if copy.image.id == image.id}
         raise VmUnavailableError(
-            f"cannot fetch the image {image.name}",
-            why=f"no node that has it answers ({', '.join(sorted(nodes))})",
-            remedy="start one of them, mount the image's shared pool here, or import it here",
+            f"cannot fetch image {image.name}",
+            why=f"no node with the image is reachable ({', '.join(sorted(nodes))})",
+            remedy="start one of those nodes, mount the image's shared pool here, or import the image here",
         )
 
     # --- Fetching --------------------------------------------------------------------------------
@@ -175,9 +171,9 @@ class ImageFetcher:
     async def fetch(
         self, source: Source, caller: str, progress: Callable[..., None] = lambda *told: None
     ) -> None:
-        """Raises NovaCronError: it could not be had."""
+        """Fetch an image from another node, unless it is already here. Raises NovaCronError."""
         image = source.image
-        progress(f"waiting for the image {image.name}")
+        progress(f"waiting for image {image.name}")
         async with self._turns[image.sha256]:
             await self._reconciler.use_in_place(image.sha256, image.id)
             if any(one.sha256 == image.sha256 for one in self._inventory.images.values()):
@@ -205,7 +201,7 @@ class ImageFetcher:
         wanted = request.sha256
         image = next((one for one in self._inventory.images.values() if one.sha256 == wanted), None)
         if image is None or self._catalog.is_held(image):
-            raise VmNotFoundError("the image is not on this node any more")
+            raise VmNotFoundError("the image is no longer on this node")
         service = f"{SEND.method}.{secrets.token_hex(16)}"
         self._peers.serve_streams(service, partial(self._send, service, image))
         self._unopened.append(service)
@@ -237,7 +233,7 @@ async def _chunks(
         yield bytes(data)
     if done < size:
         raise VmUnavailableError(
-            f"cannot fetch the image {name}",
+            f"cannot fetch image {name}",
             why=f"{source.node.name} sent {done} of {size} bytes",
             remedy="try again",
         )

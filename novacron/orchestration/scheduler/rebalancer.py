@@ -1,4 +1,4 @@
-"""Moving machines that run, one after the other, until no node is fuller than it may be."""
+"""Migrates running VMs one at a time until no node exceeds its fill limit."""
 
 from __future__ import annotations
 
@@ -39,29 +39,27 @@ if TYPE_CHECKING:
 log = logging.getLogger("novacron.orchestration")
 
 LOOK: Final = 15.0
-"""Seconds between two looks at whether this host is too full, at most."""
 WAIT: Final = 15.0
-"""Seconds that another node is asked to wait for news of a move."""
 
 
 class _Scene(Record):
-    """The cluster, and where its machines run."""
+    """The cluster's hosts and the running VMs on them."""
 
     fleet: Fleet
     machines: list[Placed]
     ids: dict[tuple[str, int], str]
-    """Name of a machine and index of its host to its id."""
+    """VM id by VM name and host index."""
 
 
 class _Move(Record):
     vm: str
-    """Its id."""
+    """The VM's id."""
     name: str
     source: Node
     target: Node
     step: Step
     cost: JsonObject
-    """As ``vm.migrate.plan`` says it."""
+    """The result of ``vm.migrate.plan``."""
 
     def shown(self) -> JsonObject:
         return {
@@ -104,8 +102,7 @@ class Rebalancer:
         tasks.register(RebalanceCluster, self._run, idle=True)
 
     async def run(self, after: float) -> None:
-        """Have a machine leave this host each time that was too full for *after* seconds, or never where that
-        is 0. One only: whether more have to go shows when it is gone."""
+        """Migrate one VM away whenever this host is too full for *after_seconds*; 0 disables it."""
         since: float | None = None
         while after:
             await trio.sleep(min(after / 4, LOOK))
@@ -119,7 +116,7 @@ class Rebalancer:
             elif since is None:
                 since = now
             elif now - since >= after:
-                log.info("this host is too full: %s goes to %s", move.name, move.target.name)
+                log.info("this host is too full: migrating %s to %s", move.name, move.target.name)
                 with contextlib.suppress(NovaCronError):
                     wanted = MigrateVm(vm=move.vm, to=move.target.id)
                     task = await self._migration.migrate(wanted, "node")
@@ -127,13 +124,13 @@ class Rebalancer:
                 since = None
 
     async def plan(self, wanted: Rebalance, principal: Principal) -> JsonObject:
-        """The moves that would be made, with what each costs and gains. Moves nothing."""
+        """Return the migrations that a rebalance would perform, with their costs and gains."""
         scene = await self._look(wanted)
         refused: dict[tuple[str, str], str] = {}
         moves = []
         while (move := await self._next(scene, principal, refused)) is not None:
             moves.append(move.shown())
-            # Once is enough for each: what follows from a move is seen when it is done.
+            # Plan each VM at most once: later effects show only after its migration.
             scene.machines.remove(move.step.placed)
             apply(scene.fleet, move.step)
         return {"moves": moves, "refused": _told(refused)}
@@ -142,9 +139,9 @@ class Rebalancer:
         for task in self._tasks.list("active"):
             if task["kind"] == RebalanceCluster.KIND:
                 raise VmConflictError(
-                    "machines are being moved for balance already",
-                    why=f"by the task {task['id'][:8]}",
-                    remedy=f"wait for it, or end it: novacron task cancel {task['id'][:8]}",
+                    "a rebalance is already in progress",
+                    why=f"task {task['id'][:8]} is running",
+                    remedy=f"wait for the task, or cancel it: novacron task cancel {task['id'][:8]}",
                 )
         who = (principal.kind, principal.name, principal.role, tuple(principal.resources))
         return await self._tasks.enqueue(
@@ -152,13 +149,13 @@ class Rebalancer:
         )
 
     async def _run(self, context: TaskContext, arguments: RebalanceCluster) -> None:
-        """Look anew before each move: machines come, go and grow meanwhile."""
+        """Rebalance the cluster, rereading its state before each migration."""
         wanted, principal = arguments.wanted, Principal(*arguments.principal)
         refused: dict[tuple[str, str], str] = {}
         moved: dict[str, JsonObject] = {}
         failed: dict[str, str] = {}
         while True:
-            context.progress("looking at the nodes")
+            context.progress("checking node load")
             scene = await self._look(wanted)
             for placed in list(scene.machines):
                 if scene.ids[placed.need.name, placed.host] in moved:
@@ -166,7 +163,7 @@ class Rebalancer:
             move = await self._next(scene, principal, refused)
             if move is None:
                 break
-            context.progress(f"moving {move.name} from {move.source.name} to {move.target.name}")
+            context.progress(f"migrating {move.name} from {move.source.name} to {move.target.name}")
             if why := await self._move(move, context, principal):
                 refused[move.name, move.target.id] = failed[move.vm] = why
             else:
@@ -195,9 +192,9 @@ class Rebalancer:
     async def _next(
         self, scene: _Scene, principal: Principal | None, refused: dict[tuple[str, str], str]
     ) -> _Move | None:
-        """The best move that both nodes agree to. Those that one refuses are noted in *refused*.
+        """Return the best migration that both nodes accept, recording refusals in *refused*.
 
-        *principal*: who asks; None: this node itself, for machines that are here.
+        *principal* is the caller; None means this node, for its own VMs.
         """
         while True:
             step = await trio.to_thread.run_sync(best_step, scene.fleet, scene.machines, refused)
@@ -236,9 +233,9 @@ class Rebalancer:
     # --- Moving ----------------------------------------------------------------------------------
 
     async def _move(self, move: _Move, context: TaskContext, principal: Principal) -> str:
-        """Why the VM stayed; empty where it has migrated.
+        """Migrate a VM; return the error text, or an empty string on success.
 
-        Raises VmUnresponsiveError: its node does not say. Going on could migrate it a second time.
+        Raises VmUnresponsiveError if the outcome is unknown: continuing could migrate it twice.
         """
         wanted = MigrateVm(vm=move.vm, to=move.target.id)
         here = move.source.id == self._neighbours.own.id
@@ -265,7 +262,7 @@ class Rebalancer:
         if task["state"] == "done":
             return ""
         error = task["error"] or {}
-        why = error.get("why") or error.get("what") or f"its move was {task['state']}"
+        why = error.get("why") or error.get("what") or f"the migration ended as {task['state']}"
         return f"{move.name} to {move.target.name}: {why}"
 
     async def _ended(self, node: Node | None, task: JsonObject, principal: Principal) -> JsonObject:

@@ -17,7 +17,7 @@ RETRY_DELAY_SECONDS = 60.0
 
 
 async def follow_renames(inventory: Inventory, neighbours: Neighbours) -> None:
-    """Reads only what the other nodes have reported already."""
+    """Update affinity rules after remote VMs are renamed, using only cached reports."""
     while True:
         await trio.sleep(POLL_INTERVAL_SECONDS)
         names = {vm["id"]: vm["name"] for one in neighbours.known() for vm in one.machines}
