@@ -1,1 +1,1 @@
-"""The ML engine: trains, keeps and serves the models of bandwidth (PBA) and of lifetimes (ITP)."""
+"""The ML engine: trains, stores and serves the bandwidth (PBA) and lifetime (ITP) models."""

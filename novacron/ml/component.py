@@ -1,4 +1,4 @@
-"""The component of the ML engine. It has nothing to do until the node is READY."""
+"""The ML engine's component. It is idle until the node is READY."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 
 class Ml(Announcer):
-    """The models that predict the bandwidth of links and the lifetimes of machines."""
+    """The models that predict link bandwidth and VM lifetimes."""
 
     name: ClassVar[str] = "ml"
     phase: ClassVar[Phase] = Phase.SERVICES
@@ -67,12 +67,12 @@ class Ml(Announcer):
         await (await self.engine()).run()
 
     async def health_check(self, depth: HealthDepth) -> Health:
-        """A node without a model does all that it does with one, so it stays healthy."""
+        """Report model problems, but always as healthy: the node works without models."""
         troubles = self._engine.troubles() if self._engine else ""
-        # A damaged model has been replaced.
+        # The corrupt model has been replaced.
         while self._engine and not troubles and self._warnings:
             self._node.withdraw_warning(self._warnings.pop())
         return Health(HealthState.HEALTHY, troubles)
 
     async def shutdown(self) -> None:
-        """Nothing is open."""
+        """Do nothing: the component holds no resources."""

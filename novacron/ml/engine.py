@@ -1,4 +1,4 @@
-"""Hands the models to those who predict with them, watches how they do, and has new ones trained."""
+"""Serves the models to their consumers, monitors their quality and trains new versions."""
 
 from __future__ import annotations
 
@@ -22,14 +22,11 @@ if TYPE_CHECKING:
     from novacron.placement.lifetimes import Curves
 
 LOOK: Final = 10.0
-"""Seconds between two looks at how the bandwidth model does."""
 FEWEST_PREDICTIONS: Final = 300
-"""Predictions of bandwidth that must be made before their loss counts."""
 AGAIN: Final = 900.0
-"""Seconds until a drifted bandwidth model is tried again, and between two judgements of the lifetimes."""
 
 OwnLives = Callable[[], Awaitable[Sequence[tuple[int, float, bool]]]]
-"""Kind, seconds lived and whether it ended, of this node's machines, the oldest first."""
+"""Returns kind, age in seconds and whether it ended for each local VM, oldest first."""
 
 
 class Engine:
@@ -62,10 +59,10 @@ class Engine:
             before = served.model, pba.quality()
             await trio.sleep(LOOK)
             if served.model is not served.loaded:
-                # A model that predicts nothing has no loss that could get better.
+                # A disabled model makes no predictions, so its loss cannot improve.
                 if trio.current_time() - self._handed_at >= AGAIN:
                     await served.try_again()
-            # Until the next sample the figures are those of the model before.
+            # Until the next sample, the figures are those of the previous model.
             elif served.model is before[0] and (found := pba.quality()) != before[1]:
                 names = ("model_loss", "simple_loss", "coverage", "latency_seconds")
                 quality = Quality(found.get("count", 0), *map(found.get, names))
@@ -79,7 +76,7 @@ class Engine:
     # --- Lifetimes ---------------------------------------------------------------------------------
 
     async def lifetimes(self, lives: OwnLives) -> Curves | None:
-        """The curves to place by; None: there are none, or the machines of this node belie them."""
+        """Return the lifetime curves for placement, or None if they are missing or have drifted."""
         served = self._lifetimes
         await served.load()
         curves = served.loaded
@@ -104,15 +101,15 @@ class Engine:
         lives: OwnLives,
         progress: Callable[[float], None],
     ) -> JsonObject:
-        """Keep a new version, learned from *traces* or else from this node. Raises ModelError."""
+        """Train and store a new model version from *traces* or local data. Raises ModelError."""
         served = self.model(name)
         job: JsonObject = {"model": served.name, "seed": seed, "traces": traces}
         if served is self._lifetimes:
             if traces:
                 raise ModelRefusedError(
-                    "cannot train the model lifetimes from traces",
-                    why="it learns from the machines of this node",
-                    remedy="leave out --traces",
+                    "cannot train the lifetimes model from traces",
+                    why="that model learns from this node's VMs",
+                    remedy="omit --traces",
                 )
             job["lives"] = await lives()
         elif not traces:

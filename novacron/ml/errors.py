@@ -1,4 +1,4 @@
-"""Errors of models."""
+"""Errors of the ML engine."""
 
 from __future__ import annotations
 
@@ -6,24 +6,24 @@ from novacron.errors import ConflictError, NotFoundError, NovaCronError, Unavail
 
 
 class ModelError(NovaCronError):
-    """In the ML engine."""
+    """An ML engine operation failed."""
 
     code = "ml.error"
 
 
 class ModelNotFoundError(ModelError, NotFoundError):
-    """There is no such version."""
+    """The model version does not exist."""
 
     code = "ml.not_found"
 
 
 class ModelRefusedError(ModelError, ConflictError):
-    """A version is damaged, or there is nothing to learn from or to go back to."""
+    """A model version is corrupt, or there is no training data or version to roll back to."""
 
     code = "ml.refused"
 
 
 class ModelUnavailableError(ModelError, UnavailableError):
-    """The engine does not serve, or cannot write."""
+    """The ML engine is not running, or cannot save a model."""
 
     code = "ml.unavailable"

@@ -1,4 +1,4 @@
-"""The versions of one model on the disk, and which were promoted. Blocks.
+"""Stores the versions of one model and their promotion history on disk. Blocks.
 
 A version is ``N.npz`` and its card ``N.json``, which has the digest and is written last.
 """
@@ -24,7 +24,7 @@ SHIPPED: Final = "shipped"
 PACKAGED = Path(__file__).with_name(SHIPPED)
 CARD: Final = ("date", "data", "licence", "seed", "sha256", "method", "figures")
 KEPT: Final = 20
-"""Promotions that can be taken back, and versions that are kept besides these."""
+"""Limit on the promotion history and, separately, on unpromoted versions."""
 
 
 def digest(weights: bytes) -> str:
@@ -32,7 +32,7 @@ def digest(weights: bytes) -> str:
 
 
 def _intact(weights: bytes, sha256: str | None) -> bool:
-    """Without a digest on the card, the checksums within the archive have to do."""
+    """Verify weights against their digest, or without one against the archive's checksums."""
     if sha256 is not None:
         return digest(weights) == sha256
     try:
@@ -49,49 +49,49 @@ class Registry:
         self._promotions = self._directory / "promoted"
 
     def versions(self) -> list[str]:
-        """The oldest first."""
+        """Return all model versions, oldest first."""
         numbers = []
         with contextlib.suppress(OSError):
             numbers = [path.stem for path in self._directory.glob("*.json")]
         return [SHIPPED, *sorted(filter(str.isdecimal, numbers), key=int)]
 
     def card(self, version: str) -> JsonObject:
-        """Raises ModelRefusedError."""
+        """Read a version's model card. Raises ModelRefusedError."""
         with self.reading(version):
             with contextlib.suppress(ValueError):
                 card = json.loads(self._path(version, "json").read_bytes())
                 if isinstance(card, dict) and ("sha256" in card or version == SHIPPED):
                     return {name: card[name] for name in CARD if name in card}
-            raise ValueError("its card is damaged")
+            raise ValueError("the model card is corrupt")
 
     def weights(self, version: str) -> bytes:
-        """Raises ModelRefusedError."""
+        """Read and verify a version's weights. Raises ModelRefusedError."""
         with self.reading(version):
             path = self._path(version, "npz")
             weights = path.read_bytes()
             if not _intact(weights, self.card(version).get("sha256")):
-                raise ValueError(f"{path} is damaged, its checksum is wrong")
+                raise ValueError(f"{path} is corrupt: checksum mismatch")
             return weights
 
     def promoted(self) -> list[str]:
-        """In the order in which they were, beginning with the shipped one. Raises ModelRefusedError."""
+        """Return the promoted versions in order, the shipped one first. Raises ModelRefusedError."""
         try:
             kept = read_sealed(self._promotions)
         except (OSError, ValueError) as exc:
             raise ModelRefusedError(
-                f"cannot read which version of the model {self.name} was promoted",
+                f"cannot read the promotion history of model {self.name}",
                 why=f"{self._promotions}: {exc}",
-                remedy="name one with `novacron ml promote`",
+                remedy="choose a version with `novacron ml promote`",
             ) from exc
         return [SHIPPED, *(kept["versions"] if kept else ())]
 
     def note(self, promoted: Sequence[str]) -> None:
-        """Store the value that :meth:`promoted` returns. Raises ModelUnavailableError."""
+        """Save the list of promoted versions. Raises ModelUnavailableError."""
         with self._writing():
             write_sealed(self._promotions, {"versions": list(promoted[1:][-KEPT:])})
 
     def add(self, weights: bytes, card: JsonObject, promoted: Sequence[str]) -> str:
-        """Keep a new version, and drop old ones that are not *promoted*. Raises ModelUnavailableError."""
+        """Store a new version and prune old unpromoted ones. Raises ModelUnavailableError."""
         versions = self.versions()
         taken = (int(one) for one in (*versions, *promoted) if one != SHIPPED)
         version = str(max(taken, default=0) + 1)
@@ -106,16 +106,16 @@ class Registry:
 
     @contextlib.contextmanager
     def reading(self, version: str) -> Iterator[None]:
-        """Turns what is wrong with the files of *version* into ModelRefusedError."""
+        """Convert errors in reading a model *version* to ModelRefusedError."""
         try:
             yield
         except (OSError, ValueError) as exc:
             raise ModelRefusedError(
-                f"cannot use version {version} of the model {self.name}",
+                f"cannot use version {version} of model {self.name}",
                 why=f"{exc.filename}: {exc.strerror}" if isinstance(exc, OSError) else str(exc),
-                remedy="install NovaCron again"
+                remedy="reinstall NovaCron"
                 if version == SHIPPED
-                else "train or promote another; `novacron ml list` shows what there is",
+                else "train or promote another version; `novacron ml list` shows them",
             ) from exc
 
     @contextlib.contextmanager
@@ -127,9 +127,9 @@ class Registry:
             yield
         except OSError as exc:
             raise ModelUnavailableError(
-                f"cannot save the model {self.name}",
+                f"cannot save model {self.name}",
                 why=f"{self._directory}: {exc.strerror}",
-                remedy="make room there, or let the node write to it",
+                remedy="free up space in that directory, or make it writable for the node",
             ) from exc
 
     def _path(self, version: str, suffix: str) -> Path:

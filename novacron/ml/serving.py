@@ -1,4 +1,4 @@
-"""The version of one model that is in use: loaded when it is wanted, swapped, set aside when it drifts."""
+"""The active version of a model: loaded on demand, replaceable, and disabled on drift."""
 
 from __future__ import annotations
 
@@ -18,15 +18,15 @@ from novacron.record import Record
 log = logging.getLogger("novacron.ml")
 
 DRIFT: Final = 1.1
-"""Times the loss of the simple rule from which a model is set aside."""
+"""A model is disabled when its loss exceeds the baseline's by this factor."""
 
 IN_USE = Gauge(
     "novacron_ml_model_usable",
-    "1: the model predicts when it is asked; 0: simple rules stand in.",
+    "1 if the model is used for predictions, 0 if simple rules are used instead.",
     ("model",),
 )
 DRIFTS = Counter(
-    "novacron_ml_drifts_total", "Times that a model was set aside for its loss.", ("model",)
+    "novacron_ml_drifts_total", "Times that a model was disabled because of drift.", ("model",)
 )
 GAUGES: Final = {
     "loss": Gauge(
@@ -37,7 +37,7 @@ GAUGES: Final = {
     ),
     "coverage": Gauge(
         "novacron_ml_coverage_ratio",
-        "Share of recent values within the band from 10 to 90 %.",
+        "Share of recent values within the 10 to 90 % prediction interval.",
         ("model",),
     ),
     "latency_seconds": Gauge(
@@ -47,7 +47,7 @@ GAUGES: Final = {
 
 
 class Quality(Record):
-    """How a model does on what this node sees. None: not known."""
+    """A model's quality on this node's data. Unknown figures are None."""
 
     samples: int = 0
     loss: float | None = None
@@ -57,9 +57,7 @@ class Quality(Record):
 
 
 class Served:
-    """Args:
-    swapped: Awaited whenever :attr:`model` may be another.
-    """
+    """The active version of one model. *swapped* is awaited when :attr:`model` may change."""
 
     def __init__(
         self,
@@ -81,7 +79,7 @@ class Served:
 
     @property
     def model(self) -> Any:
-        """The model to predict with now; None: simple rules."""
+        """The model to predict with, or None to use simple rules."""
         return None if self._drift else self.loaded
 
     @property
@@ -91,7 +89,7 @@ class Served:
     # --- Choosing ----------------------------------------------------------------------------------
 
     async def open(self) -> None:
-        """Look at the digests only: a node that predicts nothing does not import numpy."""
+        """Select the active version by digest alone, so that numpy is not imported yet."""
         try:
             self._promoted = await trio.to_thread.run_sync(self._registry.promoted)
         except ModelRefusedError as exc:
@@ -100,14 +98,14 @@ class Served:
         self._publish()
 
     async def load(self) -> None:
-        """Have the model ready, if any version is sound."""
+        """Load the most recently promoted valid version, if there is one."""
         async with self._lock:
             if self.loaded is None and self.version is not None:
                 self.version, self.loaded = await self._newest(self._read)
                 await self.try_again()
 
     async def promote(self, version: str | None) -> None:
-        """Use *version*, by default the newest. Raises ModelError, and nothing has changed."""
+        """Activate *version*, by default the newest. Raises ModelError without changing anything."""
         async with self._lock:
             version = await self._find(version)
             model = await trio.to_thread.run_sync(self._read, version)
@@ -115,34 +113,34 @@ class Served:
             await self._adopt(self._promoted if again else [*self._promoted, version], model)
 
     async def rollback(self) -> None:
-        """Use the last sound version from before the last promotion. Raises ModelError."""
+        """Activate the last valid version before the latest promotion. Raises ModelError."""
         async with self._lock:
             for count in range(len(self._promoted) - 1, 0, -1):
                 with contextlib.suppress(ModelRefusedError):
                     model = await trio.to_thread.run_sync(self._read, self._promoted[count - 1])
                     return await self._adopt(self._promoted[:count], model)
         raise ModelRefusedError(
-            f"cannot roll back the model {self.name}",
-            why="no sound version was in use before this one",
-            remedy="name one with `novacron ml promote`",
+            f"cannot roll back model {self.name}",
+            why="no valid earlier version was promoted",
+            remedy="choose a version with `novacron ml promote`",
         )
 
     async def add(self, weights: bytes, card: JsonObject) -> str:
-        """Keep a new version without using it. Raises ModelError."""
+        """Store a new model version without activating it. Raises ModelError."""
         async with self._lock:
             return await trio.to_thread.run_sync(self._registry.add, weights, card, self._promoted)
 
     async def _adopt(self, promoted: list[str], model: Any) -> None:
-        # What is on the disk and what predicts must not part when a caller goes away.
+        # A cancellation must not leave the stored and the active version different.
         with trio.CancelScope(shield=True):
             await trio.to_thread.run_sync(self._registry.note, promoted)
             self._promoted, self.version, self.loaded = promoted, promoted[-1], model
             self._damage = ""
             await self.try_again()
-        log.info("version %s of the model %s is in use", self.version, self.name)
+        log.info("activated version %s of model %s", self.version, self.name)
 
     async def _newest(self, read: Callable[[str], Any]) -> tuple[str | None, Any]:
-        """The version promoted last of those that can be *read*, and what that gave."""
+        """Return the most recently promoted version that *read* accepts, with the result."""
         for version in reversed(self._promoted):
             try:
                 return version, await trio.to_thread.run_sync(read, version)
@@ -166,23 +164,20 @@ class Served:
         version = typed.lower().removeprefix("v") if typed else versions[-1]
         if version not in versions:
             raise ModelNotFoundError(
-                f"the model {self.name} has no version {typed}",
-                remedy=f"name one of {', '.join(versions)}",
+                f"model {self.name} has no version {typed}",
+                remedy=f"choose one of {', '.join(versions)}",
             )
         return version
 
     # --- Drift -------------------------------------------------------------------------------------
 
     async def judge(self, quality: Quality, enough: int) -> None:
-        """Set the model aside, or take it back, if *quality* rests on *enough* samples."""
+        """Disable or re-enable the model based on its *quality*, given enough samples."""
         self.quality = quality
         loss, simple = quality.loss, quality.simple_loss
         if quality.samples >= enough and loss is not None and simple is not None:
             if loss > DRIFT * simple and not self._drift:
-                self._drift = (
-                    f"the model {self.name} does not fit this node: its loss is {loss:.3g}, that of a simple "
-                    f"rule {simple:.3g}. `novacron ml train {self.name}` learns from this node"
-                )
+                self._drift = f"model {self.name} has drifted: its loss is {loss:.3g}, against {simple:.3g} for a simple rule; retrain it with `novacron ml train {self.name}`"
                 log.warning("%s", self._drift)
                 DRIFTS.inc(self.name)
                 await self._swapped()
@@ -192,7 +187,7 @@ class Served:
         self._publish()
 
     async def try_again(self) -> None:
-        """Forget how the model did."""
+        """Re-enable the model and clear its quality figures."""
         self._drift, self.quality = "", Quality()
         self._publish()
         await self._swapped()
@@ -208,7 +203,7 @@ class Served:
     # --- Showing -----------------------------------------------------------------------------------
 
     async def view(self, version: str | None = None) -> JsonObject:
-        """With all versions, or with that one. Raises ModelNotFoundError."""
+        """Describe the model with all versions, or only *version*. Raises ModelNotFoundError."""
         only = [await self._find(version)] if version else None
         versions = await trio.to_thread.run_sync(
             lambda: [self._described(one) for one in only or self._registry.versions()]

@@ -24,7 +24,7 @@ from novacron.placement.lifetimes import Curves, Lives
 
 
 def train(job: JsonObject) -> JsonObject:
-    """Raises ValueError, OSError: the data will not do."""
+    """Train the model that a job names. Raises ValueError or OSError for unusable data."""
     active = job["active"] and unpack(job["model"], base64.b64decode(job["active"]))
     learn = _bandwidth if job["model"] == "bandwidth" else _lifetimes
     model, data, figures = learn(job, active)
@@ -38,7 +38,7 @@ def train(job: JsonObject) -> JsonObject:
         ),
         "card": {
             "data": data,
-            "licence": "that of the data",
+            "licence": "same as the training data",
             "date": time.strftime("%Y-%m-%d"),
             "seed": job["seed"],
             "figures": {name: round(value, 4) for name, value in figures.items()},
@@ -67,7 +67,7 @@ def _lifetimes(job: JsonObject, active: Curves | None) -> tuple[Curves, str, dic
     rows = job["lives"]
     if len(rows) < FEWEST_LIVES:
         raise ValueError(
-            f"it takes {FEWEST_LIVES} machines, present or deleted, and this node has had {len(rows)}"
+            f"training needs {FEWEST_LIVES} VMs, existing or deleted, but this node has had {len(rows)}"
         )
     cut = len(rows) * 4 // 5
     learned, held_out = Lives.of(rows[:cut]), Lives.of(rows[cut:])
@@ -76,7 +76,7 @@ def _lifetimes(job: JsonObject, active: Curves | None) -> tuple[Curves, str, dic
     for name, other in (("simple", Curves.ageless(learned)), ("active", active)):
         if other:
             figures[f"loss_to_{name}"] = round(figures["loss"] / max(other.loss(held_out), 1e-9), 4)
-    return curves, f"{len(rows)} machines of this node", figures
+    return curves, f"{len(rows)} VMs of this node", figures
 
 
 def _say(**words: Any) -> None:
@@ -85,7 +85,7 @@ def _say(**words: Any) -> None:
 
 
 def main() -> None:
-    # If the node is killed, the next word to it ends this process.
+    # If the node is killed, the next write to it ends this process.
     signal.signal(signal.SIGPIPE, signal.SIG_DFL)
     with contextlib.suppress(PermissionError):  # A system call filter may forbid it.
         os.nice(5)

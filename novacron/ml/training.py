@@ -1,6 +1,6 @@
-"""Training runs in a process of its own: it takes no turn from the node, and can be ended at any moment.
+"""Runs training in a subprocess, which does not block the node and can be killed at any time.
 
-The process (:mod:`novacron.ml.trainer`) reads a job in JSON and answers with lines of JSON.
+The process (:mod:`novacron.ml.trainer`) reads a JSON job and writes JSON lines.
 """
 
 from __future__ import annotations
@@ -20,21 +20,22 @@ from novacron.component import JsonObject
 from novacron.ml.errors import ModelRefusedError, ModelUnavailableError
 
 FEWEST_LIVES: Final = 50
-"""Machines that curves are learned from or judged by."""
 
 
 async def run_training(
     job: JsonObject, active: Any, progress: Callable[[float], None]
 ) -> JsonObject:
-    """The new ``weights``, their ``card``, and whether they are ``better`` than the *active* model and the
-    simple rules. Raises ModelError."""
+    """Train a model in a subprocess; return ``weights``, ``card`` and ``better``.
+
+    ``better`` is whether it beats the *active* model and the simple rules. Raises ModelError.
+    """
     start = partial(
         trio.run_process,
         [sys.executable, "-P", "-X", "utf8", "-m", "novacron.ml.trainer"],
         stdin=await trio.to_thread.run_sync(_encoded, job, active),
         stdout=subprocess.PIPE,
         check=False,
-        # One thread also makes the sums, and so the weights, the same each time.
+        # A single thread also makes the sums, and thus the weights, reproducible.
         env=os.environ | {"OPENBLAS_NUM_THREADS": "1", "OMP_NUM_THREADS": "1"},
     )
     said: JsonObject = {}
@@ -49,17 +50,17 @@ async def run_training(
                 progress(said.get("done", 0.0))
     if "refused" in said:
         raise ModelRefusedError(
-            f"cannot train the model {job['model']}",
+            f"cannot train model {job['model']}",
             why=said["refused"],
-            remedy="name other traces on the node"
+            remedy="choose other traces on the node"
             if job["traces"]
-            else "train when the node has seen more",
+            else "train again once the node has collected more data",
         )
     if "weights" not in said:
         raise ModelUnavailableError(
-            f"the training of the model {job['model']} broke off",
-            why=f"its process ended with status {process.returncode}",
-            remedy="see the node's standard error, and whether memory was short",
+            f"training of model {job['model']} was interrupted",
+            why=f"the training process exited with status {process.returncode}",
+            remedy="check the node's standard error, and whether the host ran out of memory",
         )
     return said
 

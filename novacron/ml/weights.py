@@ -1,4 +1,4 @@
-"""Models as bytes: numpy's ``.npz``, arrays of numbers and no code. Blocks, and imports numpy."""
+"""Serialises models as numpy ``.npz`` archives without code. Blocks, and imports numpy."""
 
 from __future__ import annotations
 
@@ -21,12 +21,12 @@ def pack(model: Model | Curves) -> bytes:
 
 
 def unpack(name: str, weights: bytes) -> Any:
-    """The model of that *name*, once it has made a test prediction. Raises ValueError."""
+    """Load model *name* from its weights and run a test prediction. Raises ValueError."""
     try:
         with numpy.load(io.BytesIO(weights), allow_pickle=False) as arrays:
             model = _CLASSES[name].from_arrays(dict(arrays))
         model.check()
     except Exception as exc:
         # zipfile, zlib and numpy have no error in common.
-        raise ValueError(f"it does not predict ({exc})") from exc
+        raise ValueError(f"invalid model weights ({exc})") from exc
     return model

@@ -1,1 +1,1 @@
-"""Where a virtual machine should run (ITP): decisions over records, without clock, socket or task."""
+"""VM placement (ITP): pure decisions over records, without clocks, sockets or tasks."""

@@ -1,4 +1,4 @@
-"""Which machine should move, so that no host is too full."""
+"""Chooses which VM to migrate so that no host is too full."""
 
 from __future__ import annotations
 
@@ -12,13 +12,12 @@ if TYPE_CHECKING:
     from novacron.placement.core import Fleet
 
 WORTH = 0.05
-"""A share of a host's processors or memory: what a move has to gain at least."""
+"""The least that a migration must gain, as a share of a host's CPUs or memory."""
 RULE = 1.0
-"""The gain from separating two machines that should be apart."""
 
 
 class Placed(Record):
-    """A machine that runs."""
+    """A running VM and its host."""
 
     need: Need
     host: int
@@ -26,24 +25,23 @@ class Placed(Record):
 
 
 class Step(Record):
-    """One move."""
+    """One migration of a rebalance."""
 
     placed: Placed
     to: int
     gain: float
-    """By how much of its processors or memory the fuller of both hosts is less full; and :data:`RULE`."""
+    """Drop in the fuller host's utilisation, plus any :data:`ANTI_AFFINITY_GAIN`."""
     before: tuple[float, float]
-    """How full both are, the one that it leaves first."""
+    """Utilisation of the source and the destination."""
     after: tuple[float, float]
 
 
 def best_step(
     fleet: Fleet, machines: Sequence[Placed], without: Collection[tuple[str, str]] = ()
 ) -> Step | None:
-    """The move that gains most, of the smallest machine where several do; None: none is worth it.
+    """Return the migration with the most gain (the smallest VM on a tie), if any is worthwhile.
 
-    Args:
-      without: Names of machines and ids of hosts that they cannot go to.
+    *without* holds the excluded pairs of VM name and host id.
     """
     best: Step | None = None
     for placed in machines:
@@ -83,7 +81,7 @@ def _step(fleet: Fleet, placed: Placed, without: Collection[str]) -> Step | None
 
 
 def apply(fleet: Fleet, step: Step) -> Placed:
-    """The machine as it is after *step*."""
+    """Apply a migration *step* to the fleet and return the VM's new placement."""
     fleet.take(step.placed.need, step.placed.host)
     fleet.put(step.placed.need, step.to)
     return step.placed._replace(host=step.to)

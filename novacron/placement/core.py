@@ -1,8 +1,7 @@
-"""Choose a host for a machine, among thousands if need be.
+"""Chooses a host for a VM, among thousands if necessary.
 
-What must hold excludes hosts, what should hold puts the others in order: each of :data:`TERMS` counts
-only between hosts that the ones before it found equal, and the first host wins where all are. So one
-term always decided, and can be named.
+Hard constraints exclude hosts, and :data:`TERMS` rank the rest: each term only breaks ties of the
+earlier ones, and host order breaks the last tie. So the deciding term can always be named.
 """
 
 from __future__ import annotations
@@ -20,45 +19,42 @@ from novacron.placement.rules import lacking, unfit
 from novacron.record import Record
 
 Column = NDArray[Any]
-"""A value of each host."""
+"""One value per host."""
 Term = Callable[["Fleet", Need], Column | None]
-"""The cost of each host for a machine, 0 at least; None: it is all the same to this one."""
+"""Returns each host's non-negative cost for a VM, or None if the term does not apply."""
 
 ORDER = "order"
 """The reason given when all terms are equal."""
 ONLY = "room"
 """The reason given when no other host fits."""
 GROUPS = 5
-"""The number of groups of hosts that are about equally full: the first one that has room is taken from
-the fullest. That needs fewer hosts than either first-fit or best-fit alone; see ``python -m bench
-place``."""
+"""Hosts are grouped by utilisation, and the first fit in the fullest group wins. That needs fewer
+hosts than first-fit or best-fit alone; see ``python -m bench place``."""
 STEPS = 100
-"""How finely hosts are told apart that are too full. What nobody would notice decides nothing."""
+"""Resolution for comparing overfull hosts, so that negligible differences decide nothing."""
 ROUNDING = 1e-6
 EXCHANGE_BITS = 8e6
-"""The assumed size of one exchange between two machines that work together: a fast link may be worth
-more than a short one."""
+"""Assumed size of one exchange between related VMs: bandwidth may matter more than latency."""
 FAR = 1e6
-"""Seconds to a host that nothing is known about."""
 
 
 class Candidate(Record):
-    """A host that will do."""
+    """A host that can run the VM."""
 
     host: Host
     costs: dict[str, float]
-    """By the terms that it was judged by; less is better."""
+    """Cost by term; lower is better."""
     share: float
-    """How full it would be, see :meth:`Fleet.share`."""
+    """Utilisation with the VM; see :meth:`Fleet.share`."""
 
 
 class Decision(Record):
-    """Where a machine should run, and why there."""
+    """The ranked hosts for a VM, and why the others are excluded."""
 
     candidates: Sequence[Candidate]
-    """The best one first. Empty: no host will do."""
+    """Best first; empty if no host fits."""
     excluded: dict[str, str]
-    """Id of each other host, and why it will not do."""
+    """The reason for each excluded host, by id."""
 
     @property
     def host(self) -> Host | None:
@@ -66,8 +62,7 @@ class Decision(Record):
 
     @property
     def decided_by(self) -> str:
-        """Name of the first term by which the best host is better than the next, :data:`ORDER` or
-        :data:`ONLY`."""
+        """The term that ranks the best host above the next, or :data:`ORDER` or :data:`ONLY`."""
         if len(self.candidates) < 2:
             return ONLY
         best, second = self.candidates[:2]
@@ -76,12 +71,11 @@ class Decision(Record):
 
 
 class Fleet:
-    """Hosts in the order in which they are filled, and what is free on them as machines come and go.
+    """Hosts in fill order, and their free capacity as VMs are added and removed.
 
     Args:
-      full: The share of its processors or memory up to which a host is filled before the next one; 0 spreads
-        machines evenly.
-      terms: By name, in the order in which they count.
+      full: Utilisation to which a host is filled before the next; 0 spreads VMs evenly.
+      terms: Cost terms by name, in order of priority.
     """
 
     def __init__(
@@ -100,16 +94,14 @@ class Fleet:
             CPUS: self._column(STEPS / max(host.cpus, 1e-9) for host in self.hosts),
             MEMORY: self._column(STEPS / max(host.memory_bytes, 1e-9) for host in self.hosts),
         }
-        """Steps that one of it is on each host."""
         self.used = {
             CPUS: self._column(host.used_cpus for host in self.hosts),
             MEMORY: self._column(host.used_memory for host in self.hosts),
         }
         self._fit: dict[Demands, Column] = {}
         self._at: dict[str, set[int]] = defaultdict(set)
-        """Name of a machine to the hosts that have one of that name."""
         self._shy: dict[str, set[tuple[int, str]]] = defaultdict(set)
-        """Name of a machine to those that keep away from it: host and name."""
+        """By VM name: the host and name of each VM with an anti-affinity rule against it."""
         for index, host in enumerate(self.hosts):
             for name, away in host.machines.items():
                 self._settle(name, away, index)
@@ -120,7 +112,7 @@ class Fleet:
     # --- Choosing ----------------------------------------------------------------------------------
 
     def choose(self, need: Need) -> int | None:
-        """Index of the host for a machine; None: there is none."""
+        """Return the index of the best host for a VM, or None if none fits."""
         left = self._fitting(need)
         if not len(left) or not left[left.argmax()]:
             return None
@@ -140,13 +132,13 @@ class Fleet:
         for term in terms:
             costs = term(self, need)
             if costs is not None:
-                # Where the first one costs nothing no other can be better.
+                # If the first host costs nothing, no other can be better.
                 least = costs[left.argmax()] and costs[left].min()
                 left = left & (costs == least)
         return int(left.argmax())
 
     def decide(self, need: Need) -> Decision:
-        """The same, with what became of all the other hosts."""
+        """Rank the hosts for a VM, and give the reason for each excluded host."""
         fitting = self._fitting(need)
         judged = {name: term(self, need) for name, term in self._terms.items()}
         costs = {name: column for name, column in judged.items() if column is not None}
@@ -170,7 +162,7 @@ class Fleet:
         )
 
     def _fitting(self, need: Need) -> Column:
-        """Which hosts will do."""
+        """Return a mask of the hosts that can run the VM."""
         fitting = self._fit.get(need.demands)
         if fitting is None:
             fitting = numpy.array([not unfit(host, need.demands) for host in self.hosts], bool)
@@ -192,21 +184,21 @@ class Fleet:
         )
 
     def _shunned(self, need: Need) -> dict[int, str]:
-        """Hosts that the machine, or one that runs there, is to keep away from; and which machine that is."""
+        """Return the hosts that anti-affinity rules exclude, each with the reason."""
         found: dict[int, str] = {}
         if not need.apart:
             return found
         for name in need.away:
             for index in self._at.get(name, ()):
-                found[index] = f"{name} is there, and {need.name} keeps away from it"
+                found[index] = f"{need.name} has an anti-affinity rule against {name} on this node"
         for index, name in self._shy.get(need.name, ()):
-            found[index] = f"{name} is there, and keeps away from {need.name}"
+            found[index] = f"{name} on this node has an anti-affinity rule against {need.name}"
         return found
 
     # --- Terms ---------------------------------------------------------------------------------------
 
     def distance(self, need: Need) -> Column | None:
-        """Seconds that the machine and those it works with wait for each other."""
+        """Return each host's network delay, in seconds, to the VMs that this one should be near."""
         places = [index for name in need.near for index in self._at.get(name, ())]
         if not places:
             return None
@@ -220,10 +212,12 @@ class Fleet:
         return found
 
     def fullness(self, need: Need) -> Column:
-        """The fuller the better as long as a host is not too full, in :data:`GROUPS`; then the less the
-        better, in :data:`STEPS`. Where :meth:`lifetime` counts, it takes the place of the groups."""
+        """Return each host's utilisation cost: fuller is better up to the limit, worse beyond it.
+
+        Where :meth:`lifetime` applies, it replaces the ranking below the limit.
+        """
         share = self._shares(need)
-        # In place: a column more for each step would take half of the time of a decision.
+        # In place: allocating a column per step would take half of a decision's time.
         share -= self.full * STEPS + ROUNDING
         room = numpy.zeros_like(share) if self._foresees(need) else share * (-GROUPS / STEPS)
         numpy.floor(room, out=room)
@@ -232,20 +226,20 @@ class Fleet:
         return numpy.maximum(share, room, out=share)
 
     def _shares(self, need: Need) -> Column:
-        """How full each host would be with the machine, in steps."""
+        """Return each host's utilisation with the VM, in steps."""
         share: Column = (self.used[CPUS] + need.amounts[CPUS]) * self._part[CPUS]
         memory = (self.used[MEMORY] + need.amounts[MEMORY]) * self._part[MEMORY]
         return numpy.maximum(share, memory, out=share)
 
     def lifetime(self, need: Need) -> Column | None:
-        """How likely the machine alone will keep a host in use, see :meth:`Outlook.costs`."""
+        """Return how likely the VM alone is to keep each host in use; see :meth:`Outlook.costs`."""
         return self.outlook.costs(*need.life) if self.outlook and need.life else None
 
     def _foresees(self, need: Need) -> bool:
         return self.outlook is not None and need.life is not None
 
     def fetching(self, need: Need) -> Column | None:
-        """Bytes of images and disks that a host would have to fetch first."""
+        """Return the bytes of images and disks that each host would have to fetch."""
         if not need.data:
             return None
         return self._column(
@@ -259,26 +253,25 @@ class Fleet:
         return next(index for index, host in enumerate(self.hosts) if host.id == id)
 
     def share(self, index: int) -> float:
-        """How much of the processors or of the memory of a host is used, whichever is more."""
+        """Return a host's CPU or memory utilisation, whichever is higher."""
         return float(
             max(self.used[name][index] * part[index] for name, part in self._part.items()) / STEPS
         )
 
     def shuns(self, need: Need, index: int) -> bool:
-        """Whether the machine is to keep away from one that is there."""
         return index in self._shunned(need)
 
-    # --- Coming and going --------------------------------------------------------------------------
+    # --- Accounting ----- --------------------------------------------------------------------------
 
     def put(self, need: Need, index: int) -> None:
-        """The machine is on that host from now on."""
+        """Account for a VM on the host with this index."""
         self._count(need, index, 1)
         self._settle(need.name, need.away, index)
         if self.outlook and need.life:
             self.outlook.put(*need.life, index)
 
     def take(self, need: Need, index: int) -> None:
-        """The machine has left that host."""
+        """Release a VM's resources on the host with this index."""
         self._count(need, index, -1)
         self._at[need.name].discard(index)
         for name in need.away:

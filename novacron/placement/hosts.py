@@ -1,4 +1,4 @@
-"""The inputs of a placement: hosts, and machines that need one."""
+"""The inputs of a placement: hosts and the needs of VMs."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ NETWORK = "network_bps"
 
 
 def disk(pool: str) -> str:
-    """The amount that a host has free in its *pool*."""
+    """Return the resource name for free space in *pool*."""
     return f"disk:{pool}"
 
 
@@ -23,37 +23,35 @@ class Host(Record):
     id: str
     name: str
     cpus: float
-    """Processors that it has."""
     memory_bytes: float
-    """Memory that machines can have there without any being promised twice."""
+    """Memory available to VMs without overcommit."""
     free: Mapping[str, float]
-    """The resources that are still available, without the reserve: processors, memory, network, and space in
-    each pool. What is not named here it does not have."""
+    """Available CPUs, memory, bandwidth and pool space, less the reserve. Omitted means none."""
     used_cpus: float = 0.0
-    """Promised, or busy where that is more."""
+    """Committed, or actually busy if that is more."""
     used_memory: float = 0.0
     barred: str = ""
-    """Why it takes no machines; empty: it does."""
+    """Why the host accepts no VMs; empty if it does."""
     features: Set[str] = frozenset()
-    """The features of its processors."""
+    """CPU features."""
     labels: Mapping[str, str] = {}
     data: Set[str] = frozenset()
-    """Keys of what is at hand there, see :attr:`Need.data`."""
+    """Keys of the data available there; see :attr:`Need.data`."""
     machines: Mapping[str, Set[str]] = {}
-    """Name of each machine there, to the names that it keeps away from."""
+    """The anti-affinity names of each VM on the host, by VM name."""
     links: Mapping[str, float] = {}
-    """Id of another host to the seconds there and back."""
+    """Round-trip seconds to other hosts, by id."""
     link_bps: float = inf
-    """The speed of its network."""
+    """Link speed in bits per second."""
     spec_version: int = 1
-    """The newest VM spec that its node can hold."""
+    """The newest VM spec version that the node supports."""
 
 
 class Demands(Record):
-    """Properties that a host must have, whatever runs there. Equal ones are judged once for all hosts."""
+    """Constraints on a host that do not depend on its load. Equal ones are evaluated once."""
 
     on: str = ""
-    """Id or name of the only host that will do."""
+    """Id or name of the only eligible host."""
     features: frozenset[str] = frozenset()
     labels: frozenset[tuple[str, str]] = frozenset()
     spec_version: int = 1
@@ -63,19 +61,19 @@ ANYWHERE = Demands()
 
 
 class Need(Record):
-    """A machine that needs a host."""
+    """The resources and constraints of a VM to place."""
 
     name: str
     amounts: Mapping[str, float]
-    """Amounts of the resources in :attr:`Host.free`: processors and memory at least."""
+    """Amounts of the resources in :attr:`Host.free`: at least CPUs and memory."""
     demands: Demands = ANYWHERE
     near: Set[str] = frozenset()
-    """Names of machines that it works with."""
+    """Affinity: names of the VMs that it communicates with."""
     away: Set[str] = frozenset()
-    """Names of machines that are not to fail together with it."""
+    """Anti-affinity: names of the VMs that must not share its host."""
     apart: bool = True
-    """Whether it matters now which machines keep away from each other."""
+    """Whether to enforce anti-affinity."""
     data: Mapping[str, int] = {}
-    """Key of each image and disk that it needs, to the bytes that a host without it has to fetch."""
+    """Bytes to fetch for each required image and disk that a host lacks, by key."""
     life: tuple[int, float] | None = None
-    """Its kind (see :mod:`novacron.placement.lifetimes`) and its age in seconds; None: these do not count."""
+    """VM class (see :mod:`novacron.placement.lifetimes`) and age in seconds; None to ignore."""

@@ -1,7 +1,7 @@
-"""How long machines live: survival curves by kind of machine, asked again as a machine ages.
+"""Predicts VM lifetimes from survival curves per kind of VM, conditioned on age.
 
-A curve has a constant hazard within each doubling of age. Machines that still exist count for as long as they have
-lived, and a kind of which few were seen leans on the curve of all.
+A curve has a constant hazard within each doubling of age. VMs that still exist are right-censored,
+and a rarely seen kind is shrunk towards the pooled curve.
 """
 
 from __future__ import annotations
@@ -18,21 +18,21 @@ from novacron.record import Record
 Array = NDArray[Any]
 
 AGES = numpy.array([0.0, *(300.0 * 2**power for power in range(21))])
-"""Seconds at which the hazard may change: five minutes to ten years."""
+"""Ages at which the hazard may change: five minutes to ten years."""
 WIDTHS = numpy.diff(AGES)
 SIZES = 5
-"""Classes of processors, from 1, and of memory for each processor, from 0.5 GiB; each twice the one before."""
+"""Doubling classes of vCPUs (from 1) and of memory per vCPU (from 0.5 GiB)."""
 RANKS = (1, 2, 4, 16, 64)
-"""Where the classes of the rank begin, but for the first."""
+"""Lower bounds of the rank classes after the first."""
 KINDS = SIZES * SIZES * (len(RANKS) + 1)
 LEANING = 20.0
-"""As how many machines the curve of all counts in that of one kind."""
+"""Weight of the pooled curve in each kind's curve."""
 UNSEEN = 0.1
-"""The hazard of a doubling of age that no machine has reached."""
+"""Hazard of an age interval that no VM has reached."""
 
 
 def kind_of(cpus: float, memory_bytes: float, rank: int) -> int:
-    """The curve of a machine. *rank*: how many of its series were made just before it."""
+    """Return a VM's survival curve index. *rank* counts the VMs of its series just before it."""
     size, memory = (
         min(max(frexp(amount)[1] - 1, 0), SIZES - 1)
         for amount in (cpus, memory_bytes / max(cpus, 1) / 2**29)
@@ -41,12 +41,12 @@ def kind_of(cpus: float, memory_bytes: float, rank: int) -> int:
 
 
 class Lives(Record):
-    """Observed lifetimes of machines: a value of each."""
+    """Observed VM lifetimes, as parallel arrays."""
 
     kinds: Array
     seconds: Array
     ended: Array
-    """False: it lives longer than that."""
+    """False if the VM still exists."""
 
     @classmethod
     def of(cls, rows: Sequence[Sequence[float]]) -> Lives:
@@ -55,9 +55,7 @@ class Lives(Record):
 
 
 class Curves:
-    """Args:
-    hazards: For each kind, the cumulative hazard within each interval of :data:`AGES`.
-    """
+    """Survival curves: for each kind of VM, the cumulative hazard in each age interval."""
 
     def __init__(self, hazards: Array) -> None:
         self._hazards = hazards
@@ -75,34 +73,34 @@ class Curves:
 
     @classmethod
     def ageless(cls, lives: Lives) -> Curves:
-        """The baseline that curves have to beat: neither kind nor age says anything."""
+        """Fit the baseline: one constant hazard, regardless of kind and age."""
         rate = (lives.ended.sum() + UNSEEN) / (lives.seconds.sum() + AGES[1])
         return cls(numpy.tile(rate * WIDTHS, (KINDS, 1)))
 
     @classmethod
     def from_arrays(cls, arrays: Mapping[str, Array]) -> Curves:
-        """Raises ValueError: they are no curves."""
+        """Load survival curves from stored arrays. Raises ValueError if they are invalid."""
         if "hazards" not in arrays or arrays["hazards"].shape != (KINDS, len(WIDTHS)):
-            raise ValueError("it has no survival curves of this release")
+            raise ValueError("the model has no survival curves for this release")
         return cls(arrays["hazards"].astype(float))
 
     def arrays(self) -> dict[str, Array]:
         return {"hazards": self._hazards.astype(numpy.float32)}
 
     def check(self) -> None:
-        """A test prediction. Raises ValueError."""
+        """Validate the curves with a test prediction. Raises ValueError."""
         chances = self.survival(numpy.arange(KINDS), numpy.zeros(KINDS), AGES)
         if not ((self._hazards > 0).all() and numpy.isfinite(chances).all()):
-            raise ValueError("its test prediction is no falling curve")
+            raise ValueError("the test prediction is not a decreasing curve")
 
     def survival(self, kinds: Array, ages: Array, ahead: Array) -> Array:
-        """For each machine, the chance that it still lives so many seconds *ahead*."""
+        """Return each VM's probability of still existing so many seconds *ahead*."""
         kinds, ages = kinds[:, None], ages[:, None].clip(0)
         found: Array = numpy.exp(self._until(kinds, ages) - self._until(kinds, ages + ahead))
         return found
 
     def loss(self, lives: Lives) -> float:
-        """Mean negative log-likelihood: of the interval in which a machine ended, or of its living so long."""
+        """Return the mean negative log-likelihood of the observed lifetimes."""
         at = (lives.kinds, _located(lives.seconds)[0])
         ending = self._before[at] - numpy.log(-numpy.expm1(-self._hazards[at]))
         living = self._until(lives.kinds, lives.seconds)
@@ -115,27 +113,22 @@ class Curves:
 
 
 def _located(seconds: Array) -> tuple[Array, Array]:
-    """The interval of each age, and how much of it has passed."""
+    """Return each age's interval index and the elapsed fraction of that interval."""
     interval = numpy.searchsorted(AGES[1:-1], seconds)
     return interval, (seconds - AGES[interval]) / WIDTHS[interval]
 
 
 AHEAD = numpy.array([0.0, *(900.0 * 2**power for power in range(8))])
-"""Seconds from now at which a host may be empty: now, and a quarter of an hour to 32 hours."""
+"""When a host may be empty: now, and in 15 minutes to 32 hours."""
 STEPS = 300
-"""The resolution of a probability. Hosts within one step are filled in their order, which keeps the
-last ones empty."""
+"""Hosts within one step are filled in order, which keeps the last ones empty."""
 WEIGHTS = STEPS * AHEAD**2 / (AHEAD**2).sum() + (AHEAD == 0)
-"""Late moments count most: a host that is empty soon is filled again anyway. One that is empty now
-costs a step more than any other."""
+"""Late horizons weigh most, as a host that empties soon is refilled anyway. A host that is empty
+now costs one extra step."""
 
 
 class Outlook:
-    """When each host will be empty, by the machines that run there now.
-
-    Args:
-      kinds, ages, places: Of each machine; its place is the index of its host.
-    """
+    """Predicts when each host will be empty, from the kind, age and host index of each VM."""
 
     def __init__(
         self, curves: Curves, hosts: int, kinds: Array, ages: Array, places: Array
@@ -147,7 +140,7 @@ class Outlook:
             numpy.multiply.at(row, places, 1 - living)
 
     def costs(self, kind: int, age: float) -> Array:
-        """For each host, the chance in :data:`STEPS` that this machine alone will keep it in use."""
+        """Return each host's probability, in steps, of being kept in use by this VM alone."""
         found: Array = numpy.floor(numpy.dot(self._living(kind, age) * WEIGHTS, self._empty))
         return found
 

@@ -1,4 +1,4 @@
-"""The CPU model of new VMs: the best that every host has that they may move to."""
+"""The CPU model of new VMs: the best that every possible destination host supports."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ BASE = "Westmere"
 _V3 = ("avx", "avx2", "bmi1", "bmi2", "f16c", "fma", "abm", "movbe", "xsave")
 _V4 = ("avx512f", "avx512bw", "avx512cd", "avx512dq", "avx512vl")
 LEVELS = ((*_V3, *_V4), _V3)
-"""The levels of the x86-64 psABI, the highest first: what each adds to :data:`BASE`. Models of QEMU
-would do for processors of one maker only: they name features that the others lack."""
+"""What each x86-64 psABI level adds to :data:`BASE`, highest first. QEMU's named models would suit
+only one vendor: they include features that the others lack."""
 NAMED_LEVELS = {"x86-64-v4": LEVELS[0], "x86-64-v3": LEVELS[1], "x86-64-v2": ()}
 
 MITIGATIONS = (
@@ -26,15 +26,14 @@ AUTO = "auto"
 
 
 def highest_model(hosts: Iterable[Set[str]]) -> str:
-    """QEMU's ``-cpu`` for the best CPU that all *hosts* can run, from the features of each."""
+    """Return QEMU's ``-cpu`` for the best CPU that all *hosts* (feature sets) support."""
     everywhere = _everywhere(hosts)
     level = next(one for one in NAMED_LEVELS.values() if everywhere.issuperset(one))
     return _with_mitigations(level, everywhere)
 
 
 def expand_model(model: str, hosts: Iterable[Set[str]]) -> str:
-    """*model* with ``auto`` or the name of a level written as QEMU takes it, with the mitigation flags
-    that all *hosts* have. Any other model stays as it is."""
+    """Expand ``auto`` or an x86-64 level to a QEMU model with the mitigations of all *hosts*."""
     name, *flags = model.split(",")
     # Proxmox calls the second level x86-64-v2-AES, and RHEL writes x86_64.
     name = name.lower().replace("_", "-").removesuffix("-aes")
@@ -44,19 +43,19 @@ def expand_model(model: str, hosts: Iterable[Set[str]]) -> str:
         expanded = _with_mitigations(NAMED_LEVELS[name], _everywhere(hosts))
     else:
         return model
-    # In QEMU +flag wins over flag=off, and the operator's word is to be the last.
+    # In QEMU +flag overrides flag=off, but the operator's flags must win.
     named = {flag.lower().replace("_", "-").lstrip("+-").partition("=")[0] for flag in flags}
     kept = [part for part in expanded.split(",") if part.lstrip("+") not in named]
     return ",".join((*kept, *flags))
 
 
 def level_of(model: str) -> str:
-    """The name of the highest level whose features *model* lists one by one."""
+    """Return the highest x86-64 level whose features *model* lists explicitly."""
     return next(name for name, level in NAMED_LEVELS.items() if features(model).issuperset(level))
 
 
 def features(model: str) -> frozenset[str]:
-    """The features that *model* needs, as far as its name tells."""
+    """Return the CPU features that *model* enables with ``+flag``."""
     return frozenset(part[1:] for part in model.split(",") if part.startswith("+"))
 
 

@@ -1,4 +1,4 @@
-"""Why a host will not do, in words."""
+"""Explains why a host cannot run a VM."""
 
 from __future__ import annotations
 
@@ -9,23 +9,23 @@ from novacron.text import readable
 
 
 def unfit(host: Host, demands: Demands) -> str:
-    """Why *host* will not do, whatever runs there; empty: it will."""
+    """Return why *host* violates a VM's constraints, or an empty string."""
     if demands.on and demands.on not in (host.id, host.name):
-        return "it is to be on another node"
+        return "the VM is tied to another node"
     if host.barred:
         return host.barred
     if host.spec_version < demands.spec_version:
-        return "its release is too old for the VM's settings"
+        return "the node's release is too old for the VM's settings"
     if missing := demands.features - host.features:
-        return f"its processors lack {', '.join(sorted(missing))}"
+        return f"the host CPU lacks {', '.join(sorted(missing))}"
     for name, value in sorted(demands.labels):
         if host.labels.get(name) != value:
-            return f"its label {name} is {host.labels.get(name) or 'not set'}, not {value}"
+            return f"label {name} is {host.labels.get(name) or 'not set'}, not {value}"
     return ""
 
 
 def lacking(free: Mapping[str, float], amounts: Mapping[str, float]) -> str:
-    """The resource of *amounts* that exceeds *free*; empty: all is."""
+    """Describe the first resource in *amounts* that exceeds *free*, or return an empty string."""
     for name, amount in amounts.items():
         left = free.get(name, -1.0)
         if left < amount:
@@ -35,14 +35,16 @@ def lacking(free: Mapping[str, float], amounts: Mapping[str, float]) -> str:
 
 def _short(name: str, amount: float, left: float) -> str:
     if name == CPUS:
-        return f"{amount:g} processors are wanted, and {max(left, 0):g} are left"
+        return f"not enough vCPUs: {amount:g} needed, {max(left, 0):g} free"
     if name == MEMORY:
-        return f"{readable(int(amount))} of memory are wanted, and {readable(max(int(left), 0))} are left"
+        return (
+            f"not enough memory: {readable(int(amount))} needed, {readable(max(int(left), 0))} free"
+        )
     if name == NETWORK:
-        return f"{amount / 1e6:.4g} Mbit/s are wanted, and {max(left, 0) / 1e6:.4g} are left"
+        return (
+            f"not enough bandwidth: {amount / 1e6:.4g} Mbit/s needed, {max(left, 0) / 1e6:.4g} free"
+        )
     pool = name.partition(":")[2]
     if left < 0:
-        return f"it has no pool {pool}"
-    return (
-        f"{readable(int(amount))} are wanted in the pool {pool}, and {readable(int(left))} are left"
-    )
+        return f"the node has no pool {pool}"
+    return f"pool {pool} is too full: {readable(int(amount))} needed, {readable(int(left))} free"

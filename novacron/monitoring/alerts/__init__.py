@@ -1,1 +1,1 @@
-"""Alerts for hosts without Prometheus: its rules, evaluated on the metrics of this node, and sent on."""
+"""Alerting without Prometheus: evaluates its rules on this node's metrics and sends alerts."""

@@ -1,4 +1,4 @@
-"""Where a new machine is made, and where one that is there would run best."""
+"""Chooses the node for a new VM, and the best node for an existing one."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ if TYPE_CHECKING:
 log = logging.getLogger("novacron.orchestration")
 
 TRIES: Final = 5
-"""Hosts that are asked to take a machine, one after the other. What is known of them is a moment old."""
+"""Hosts to try in turn, since their reported capacity may be slightly stale."""
 EVERYWHERE: Final = "0.0.0.0"
 
 
@@ -110,15 +110,12 @@ class Scheduler:
         self._fetcher = fetcher
         tasks.register(FetchAndCreate, self._fetch, idle=True)
 
-    # --- Making one ------------------------------------------------------------------------------
+    # --- New VMs -- ------------------------------------------------------------------------------
 
     async def create(
         self, wanted: CreateVm, caller: str, principal: Principal, *, here: bool
     ) -> JsonObject:
-        """Make a machine on the best node, or *here*. Returns the task that does it, maybe on another node.
-
-        Raises NovaCronError: no node can take it, and nothing was made.
-        """
+        """Create a VM on the best node, or *here*, and return its task. A refusal creates nothing."""
         if here or not self._peers.all():
             neighbours = await self._neighbours.look_for_changes()
             await self._machines.check_name(wanted.name)
@@ -135,19 +132,19 @@ class Scheduler:
                     return await self._create_here(wanted, caller)
                 return await self._forwarder.ask(node, "vm.create", wanted, principal)
             except (VmUnresponsiveError, RemoteProtocolError):
-                # No answer, or an incident: it may be made there all the same.
+                # After a timeout or an internal error, the VM may have been created there anyway.
                 raise
             except NovaCronError as exc:
                 refusal = refusal or exc
         raise refusal or self._nowhere(wanted.name, decision)
 
     async def plan_new(self, wanted: CreateVm, *, here: bool = False) -> JsonObject:
-        """Where :meth:`create` would make it."""
+        """Return where :meth:`create` would place a new VM."""
         _, decision = await self._decide(wanted, here=here)
         return shown(wanted.name, decision, self._names())
 
     async def _decide(self, wanted: CreateVm, *, here: bool = False) -> tuple[CreateVm, Decision]:
-        """The request as every node understands it, and who can take it."""
+        """Normalise a create request for all nodes, and rank the hosts for it."""
         neighbours = await self._neighbours.look_for_changes()
         await self._machines.check_name(wanted.name)
         model = await self._cpu_model(wanted.cpu_model, neighbours)
@@ -192,16 +189,14 @@ class Scheduler:
         return wanted, decided.decide(need)
 
     async def _cpu_model(self, wanted: str | None, neighbours: Sequence[Neighbour]) -> str:
-        """The CPU model as nodes of every release take it. The node that gets the VM checks it.
-
-        Raises VmInvalidError: it is too long.
-        """
+        """Expand a CPU model to a form that every release accepts; the VM's node validates it."""
         with contextlib.suppress(VmUnavailableError):
             await self._hypervisor.probe_host()
         model = common_model([await self._own.status(), *(one.host for one in neighbours)], wanted)
         if len(model) > LONGEST_CPU_MODEL:
             raise invalid_model(
-                str(wanted), f"written out it has more than {LONGEST_CPU_MODEL} characters: {model}"
+                str(wanted),
+                f"the expanded model is longer than {LONGEST_CPU_MODEL} characters: {model}",
             )
         if wanted is not None:
             # The QEMU of another node may know a model that this one does not.
@@ -210,10 +205,7 @@ class Scheduler:
         return model
 
     def _named(self, wanted: CreateVm, neighbours: Sequence[Neighbour]) -> CreateVm:
-        """The request with the names of other machines as these spell them.
-
-        Raises VmNotFoundError: no node has one that it is to be near to or away from.
-        """
+        """Normalise the VM names in a request's affinity rules. Raises VmNotFoundError."""
         lists = [self._own.vms(), *(one.machines for one in neighbours)]
         names = {
             name.lower(): vm["name"]
@@ -227,20 +219,20 @@ class Scheduler:
             if unknown := [name for name in given if name.lower() not in names]:
                 raise VmNotFoundError(
                     f"cannot place {wanted.name}",
-                    why=f"there is no virtual machine {unknown[0]}",
-                    remedy="`novacron vm list` shows what there is",
+                    why=f"VM {unknown[0]} not found",
+                    remedy="list the VMs with `novacron vm list`",
                 )
             if given:
                 found[field] = tuple(names[name.lower()] for name in given)
         return wanted.model_copy(update=found) if found else wanted
 
     def _bound(self, wanted: CreateVm, neighbours: Sequence[Neighbour]) -> str:
-        """Id of the only node that will do; empty: any may."""
+        """Return the id of the node that a request is tied to, or an empty string."""
         if any(port.host_address != EVERYWHERE for port in wanted.publish):
-            # An address is that of one host, and 127.0.0.1 is that of who asks.
+            # An address belongs to one host, and 127.0.0.1 means the caller's.
             return self._neighbours.own.id
         for name in wanted.after:
-            # Machines wait for others of the same node alone.
+            # Start order applies only among the VMs of one node.
             for one in neighbours:
                 if one.machines.named(name):
                     return one.node.id
@@ -250,16 +242,15 @@ class Scheduler:
     def _nowhere(self, name: str, decision: Decision) -> NovaCronError:
         names = self._names()
         return VmCapacityError(
-            f"no node can take {name}",
+            f"no node can host {name}",
             why="; ".join(f"{names.get(id, id)}: {why}" for id, why in decision.excluded.items()),
-            remedy="ask for less, or change what stands against one of them",
+            remedy="request fewer resources, or relax a constraint",
         )
 
     def _log(self, name: str, decision: Decision) -> None:
-        """Log why the machine was placed there."""
         names = self._names()
         log.info(
-            "%s: best first %s, decided by %s; excluded %s",
+            "placing %s: candidates (best first) %s, decided by %s; excluded %s",
             name,
             ", ".join(f"{one.host.name} ({one.share:.0%} full)" for one in decision.candidates)
             or "none",
@@ -269,10 +260,9 @@ class Scheduler:
         )
 
     def _names(self) -> dict[str, str]:
-        """The names of the nodes, by id."""
         return {node.id: node.name for node in (self._neighbours.own, *self._peers.all())}
 
-    # --- Making one here, with images from elsewhere ---------------------------------------------
+    # --- Creating locally, with remote images ------ ---------------------------------------------
 
     async def _create_here(self, wanted: CreateVm, caller: str) -> JsonObject:
         wanted, missing = await self._fetcher.locate(wanted)
@@ -304,7 +294,7 @@ class Scheduler:
         await context.commit(result=done.result)
 
     async def _seen_through(self, task: Task) -> Task:
-        """Raises VmError: it failed. Who cancels what waits for it cancels it as well."""
+        """Wait for a task, cancelling it if the wait is cancelled. Raises VmError if it fails."""
         try:
             done = await self._tasks.ended(task.id)
         except trio.Cancelled:
@@ -314,10 +304,10 @@ class Scheduler:
         check_done(done)
         return done
 
-    # --- One that is there -----------------------------------------------------------------------
+    # --- Existing VMs ---- -----------------------------------------------------------------------
 
     async def edit(self, wanted: EditVm) -> JsonObject:
-        """Change a VM of this node. What ``auto`` and the levels of x86-64 mean depends on all nodes."""
+        """Edit a local VM, resolving its CPU model against all nodes."""
         if wanted.cpu_model is not None:
             model = await self._cpu_model(
                 wanted.cpu_model, await self._neighbours.look_for_changes()
@@ -326,7 +316,7 @@ class Scheduler:
         return await self._machines.edit(wanted)
 
     async def plan(self, wanted: OfVm) -> JsonObject:
-        """Where a machine of this node would run best, this one included."""
+        """Rank all nodes, including this one, as hosts for a local VM."""
         machine = self._inventory.machine(wanted.vm)
         runs = machine.id in self._power.guests
         neighbours = await self._neighbours.look()
@@ -343,7 +333,6 @@ class Scheduler:
 
 
 def _without(host: Host, need: Need) -> Host:
-    """*host* as if the machine did not run there."""
     free = {name: amount + need.amounts.get(name, 0) for name, amount in host.free.items()}
     return host._replace(
         free=free,
