@@ -202,7 +202,7 @@ class Amst:
     def _encryption(self, version: int) -> dict[str, str]:
         wanted = self._settings.encryption
         if wanted == "off" and version == V1:
-            return {"wanted": wanted, "got": "on", "why": "protocol version 1 is TLS"}
+            return {"wanted": wanted, "got": "on", "why": "protocol version 1 always uses TLS"}
         why = "off only with peers that also disable encryption" if wanted == "off" else ""
         return {"wanted": wanted, "got": wanted, "why": why}
 
