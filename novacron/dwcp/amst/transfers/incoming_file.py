@@ -1,4 +1,4 @@
-"""Receiving one file: its part file, its journal, and its object on the link."""
+"""Receives one file: its partial file, its journal and its object on the link."""
 
 from __future__ import annotations
 
@@ -35,14 +35,14 @@ if TYPE_CHECKING:
 
 CHECKPOINT_SECONDS: Final = 1.0
 CHECKPOINT_BYTES: Final = 256 << 20
-"""A crash loses at most the last second, or so many bytes."""
+"""A crash loses at most one checkpoint interval or this many bytes."""
 _LOOK_SECONDS: Final = 0.1
 _ARRIVAL_TIMEOUT: Final = 60.0
-"""Seconds from the sender's request to commit until the last chunk must be written."""
+"""From the sender's commit request until the last chunk must be written."""
 
 
 class IncomingFile:
-    """Takes over *part*. *path* is relative to the destination. Call :meth:`stop`, then :meth:`close`."""
+    """A file being received into *part*, which it owns; call :meth:`stop`, then :meth:`close`."""
 
     def __init__(
         self,
@@ -64,7 +64,7 @@ class IncomingFile:
         self.copier: BlockCopier | None = None
         self.transmission: Transmission | None = None
         self.deduplicated = 0
-        """Bytes of whole chunks that were found in other files."""
+        """Bytes of whole chunks copied from other files."""
         self.located = ""
         """The real path of the destination."""
         self._transfer = transfer
@@ -74,7 +74,7 @@ class IncomingFile:
         )
         self._failure: NovaCronError | None = None
         self._settled = trio.Event()
-        """Everything is written, or there is a failure."""
+        """Set once everything is written, or on failure."""
         self._watching = trio.CancelScope()
 
     @property
@@ -88,29 +88,31 @@ class IncomingFile:
 
     @property
     def pending_bytes(self) -> int:
-        """The disk space that the file will still take; 0 for a sparse one, where nobody knows."""
+        """The disk space in bytes that the file still needs; 0 if sparse, as that is unknown."""
         if self.entry.sparse:
             return 0
         return self.entry.size - (
             self.transmission.progress().done_bytes if self.transmission else 0
         )
 
-    # What the node has already ---------------------------------------------------------------
+    # Data already present --------------------------------------------------------------------
 
     def read_journal(self) -> bool:
-        """In a thread: open the journal; returns whether there is one for this version of the file."""
+        """Open the journal; return whether one exists for this file version. Blocks."""
         try:
             self.journal = open_journal(self._journal_path, self.subject)
         except (FileNotFoundError, JournalError):
             return False
         except OSError as exc:
-            self._transfer.log.warning("%s cannot be read: %s", self._journal_path, exc.strerror)
+            self._transfer.log.warning("cannot read %s: %s", self._journal_path, exc.strerror)
             return False
         return True
 
     async def verify_held(self) -> None:
-        """Read back a sample of the journalled chunks, or all if the sample has errors, and discard
-        the wrong ones. Then zero the rest of the file. Raises TargetWriteError, OSError."""
+        """Verify journalled chunks, discard corrupt ones and zero the rest of the file.
+
+        Checks a sample, or all chunks if the sample has errors. Raises TargetWriteError, OSError.
+        """
         if self.journal is None:
             return
         size, chunk_bytes, threads = (
@@ -122,14 +124,14 @@ class IncomingFile:
         held, leaves = list(runs.runs_of(self.bits, self.chunks)), self.journal.leaves
         if await check(sample(held, size), leaves, threads):
             self._transfer.log.warning(
-                "%s differs from its journal: all of it is checked", self.part.path
+                "%s does not match its journal: verifying the whole file", self.part.path
             )
             await self.discard(await check(held, leaves, threads))
         missing = runs.missing_runs(self.bits, 0, self.chunks)
         await trio.to_thread.run_sync(self.part.clear, missing, chunk_bytes, limiter=threads)
 
     async def discard(self, wrong: list[runs.Run]) -> None:
-        """Take chunks out of the journal, and zero them."""
+        """Remove chunks from the journal and zero them."""
         journal = self.journal
         if journal is None or not wrong:
             return
@@ -138,7 +140,7 @@ class IncomingFile:
             journal.close()
             bits = runs.difference(journal.bits, runs.bits_of(wrong, self.chunks))
             self.journal = create_journal(self._journal_path, self.subject, bits, journal.leaves)
-            # Only these: other chunks may hold blocks that were copied from files of this node.
+            # Only these: other chunks may hold deduplicated blocks.
             self.part.clear(wrong, self.entry.chunk_bytes)
 
         await trio.to_thread.run_sync(renew)
@@ -153,24 +155,24 @@ class IncomingFile:
         return HavePage(None, runs.pack_runs(found), leaves, last if last < self.chunks else 0)
 
     async def take_blocks(self, message: Blocks) -> BlocksHeld:
-        """Raises MessageError, TargetWriteError, NoSpaceError, LinkLostError."""
+        """Copy the offered blocks that exist locally, and report which ones were found."""
         if self.copier is None or self.transmission is not None:
-            raise MessageError("a peer offered blocks that nobody asked for")
+            raise MessageError("the peer offered blocks that were not requested")
         held = await self.copier.take(message)
         await self._check_reserve()
         return BlocksHeld(None, held)
 
     def record(self, bits: bytes, leaves: Callable[[int, int], array[int]]) -> None:
-        """In a thread: make the chunks in *bits* durable, and journal them. Raises TargetWriteError."""
+        """Sync the chunks in *bits*, then journal them. Blocks; raises TargetWriteError."""
         with saving_state(self._journal_path.parent):
             if self.journal is None:
                 self.journal = create_journal(self._journal_path, self.subject)
         self.part.checkpoint(self.journal, bits, leaves)
 
-    # While it comes --------------------------------------------------------------------------
+    # Receiving -------------------------------------------------------------------------------
 
     def receive(self, link: Link) -> None:
-        """Expect the missing chunks on *link*. Raises LinkLostError."""
+        """Start receiving the missing chunks on *link*; raises LinkLostError."""
         entry, transfer, base = self.entry, self._transfer, None
         transfer.current = self.path
         if not entry.size:
@@ -179,7 +181,7 @@ class IncomingFile:
         if self.copier is not None:
             self.deduplicated = runs.sum_over(self.bits, self.copier.found)
             transfer.counters.deduplicated += self.deduplicated
-            if self.copier.parts_bytes:  # the sender sends a delta for chunks that are here in part
+            if self.copier.parts_bytes:  # the sender sends deltas for partly matched chunks
                 base = Base(entry.number, fd=self.part.descriptor)
         self.transmission = link.receive_object(
             entry.number,
@@ -222,7 +224,7 @@ class IncomingFile:
                 recorded_at, recorded = trio.current_time(), progress
 
     async def _checkpoint(self, transmission: Transmission) -> bool:
-        """Journal what has arrived; returns whether that worked."""
+        """Journal the received chunks; return whether that succeeded."""
         known, bits = self.bits, transmission.bitmap()
         if len(bits) != len(known):
             return False  # the link was closed, and its objects with it
@@ -239,13 +241,15 @@ class IncomingFile:
             if new:
                 await trio.to_thread.run_sync(self.record, bits, leaves)
         except NovaCronError as exc:
-            self._transfer.log.warning("the journal of %s ends here: %s", self.part.path, exc)
+            self._transfer.log.warning("stopped journalling %s: %s", self.part.path, exc)
             return False
         return True
 
     async def _keep_reserve(self, transmission: Transmission) -> None:
-        """Give the object up before it takes the space that the node needs. A check at the start is
-        not enough: a sparse file's need is unknown, and other programs write as well."""
+        """Abort the object before it eats into the node's reserved disk space.
+
+        An initial check is not enough: a sparse file's need is unknown, and others write too.
+        """
         done = 0
         try:
             while True:
@@ -254,14 +258,14 @@ class IncomingFile:
                     await self._check_reserve()
         except NoSpaceError as exc:
             self._failure = self._failure or exc
-            # The link refuses the sender's chunks, and the sender asks why.
+            # The link refuses further chunks, and the sender then asks for the reason.
             await transmission.aclose()
 
     async def _check_reserve(self) -> None:
         free, kept = await trio.to_thread.run_sync(self._room)
         if kept and free <= kept:  # on a disk without a reserve, the write itself fails
             raise no_room(
-                self.part.path, f"it is {self.entry.size} bytes with its holes", free, kept
+                self.part.path, f"the file is {self.entry.size} bytes including holes", free, kept
             )
 
     def _room(self) -> tuple[int, int]:
@@ -271,31 +275,31 @@ class IncomingFile:
             return 1, 0
 
     def _give_back(self) -> None:
-        """In a thread. A file that failed for lack of space must not keep the disk full."""
+        """Empty the partial file if its disk is full, to release the space. Blocks."""
         free, kept = self._room()
         if free <= kept and self.entry.size:
             self._transfer.log.warning(
-                "the part file of %s is emptied: its disk is full", self.part.path
+                "emptying the partial file of %s: the disk is full", self.part.path
             )
             with contextlib.suppress(NovaCronError):
                 self.part.empty()
             self.remove_journal()
 
-    # At the end ------------------------------------------------------------------------------
+    # Completion ------------------------------------------------------------------------------
 
     def interrupt(self) -> None:
-        """Wake the requests that wait for the file: it will not arrive."""
+        """Fail the incomplete file and wake the requests that wait for it."""
         if self.copier is not None:
             self.copier.interrupted = True
         if not self._settled.is_set():
-            lost = LinkLostError(f"{self.path} did not arrive", why="it was interrupted")
+            lost = LinkLostError(f"cannot receive {self.path}", why="the transfer was interrupted")
             self._failure = self._failure or lost
             self._watching.cancel()
             if self.transmission is None:
                 self._settled.set()
 
     async def stop(self, *, record: bool) -> None:
-        """Stop writing. With *record*, journal what has arrived; one chunk is cheaper to send again."""
+        """Stop writing; with *record*, journal the received chunks of a multi-chunk file."""
         with trio.CancelScope(shield=True):
             if self.copier is not None:
                 await self.copier.stop()
@@ -309,14 +313,13 @@ class IncomingFile:
                 await trio.to_thread.run_sync(self._give_back)
 
     async def verify(self, root: bytes) -> None:
-        """Wait for the last chunk. Raises why it did not come, or IntegrityError if the tree hash
-        is not *root*."""
+        """Wait for the last chunk; raise IntegrityError unless the tree hash equals *root*."""
         with trio.move_on_after(_ARRIVAL_TIMEOUT):
             await self._settled.wait()
         if not self._settled.is_set():
             raise LinkLostError(
-                f"{self.path} has not arrived",
-                why=f"not all of it was written within {_ARRIVAL_TIMEOUT:g} s after it was sent",
+                f"timed out receiving {self.path}",
+                why=f"the file was still incomplete {_ARRIVAL_TIMEOUT:g} s after it was sent",
             )
         if self._failure is not None:
             raise self._failure
@@ -325,15 +328,13 @@ class IncomingFile:
         )
         if await compute_root(self.entry.size, self.entry.chunk_bytes, leaves) != root:
             raise IntegrityError(
-                f"{self.part.path} is not what was sent",
-                why="the checksums of its pieces do not add up to the sender's",
-                remedy="send it again; if that happens more than once, test the memory and the "
-                "disks of both nodes",
+                f"{self.part.path} is corrupt",
+                why="its checksum does not match the sender's",
+                remedy="send the file again; if this recurs, test the memory and disks of both nodes",
             )
 
     def commit(self) -> None:
-        """In a thread: give the file its name. Raises TargetExistsError, TargetWriteError; part file
-        and journal then stay."""
+        """Rename the file into place. Blocks; on error the partial file and journal remain."""
         with contextlib.suppress(OSError):
             self.located = self.part.locate()
         self.part.finish(self.entry.mode, self.entry.mtime_ns, overwrite=self._overwrite)
@@ -346,7 +347,7 @@ class IncomingFile:
         self._journal_path.unlink(missing_ok=True)
 
     def close(self) -> None:
-        """Harmless when repeated."""
+        """Close the partial file and its journal. Idempotent."""
         self.part.close()
         if self.journal is not None:
             self.journal.close()

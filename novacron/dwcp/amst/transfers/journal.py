@@ -1,17 +1,17 @@
 """The journal of an incoming file: which of its chunks are on disk, and their checksums (leaves).
 
-Appended to while the object comes in, and read when the transfer goes on. It never claims a chunk
-that was not made durable before: the caller syncs the part file first
-(:meth:`novacron.dwcp.amst.transfers.targets.PartFile.checkpoint` does both). The format, numbers big-endian::
+Appended to while receiving, and read on resume. It only lists durable chunks: the caller syncs the
+partial file first (:meth:`novacron.dwcp.amst.transfers.targets.PartFile.checkpoint` does both). The
+format, big-endian::
 
-    head    magic "NCAMSTJ1" | transfer 16 | position 4 | size 8 | chunk_bytes 4 | identity 32 | CRC-32
+    head    magic "NCAMSTJ1" | transfer 16 | position 4 | size 8 | chunk_bytes 4 | identity 32 |
+    CRC-32
     record  size of the body 4 | size of the runs in it 4 | CRC-32 | body: packed runs, their leaves
 
-Each CRC-32 goes on from the one before (the first from zero), over everything of its record but
-itself: a record that was torn, damaged or put there from another journal ends what is believed, and
-so does everything behind it. What is lost that way is moved again; nothing worse comes of it.
+The CRC-32s are chained (the first starts at zero) and cover the rest of their record. Reading stops
+at the first torn, corrupt or foreign record; the chunks lost that way are sent again.
 
-Everything here blocks on the disk: call it in a worker thread.
+All functions block on the disk: call them in a worker thread.
 """
 
 from __future__ import annotations
@@ -38,18 +38,18 @@ _HEAD = Struct("!8s16sIQI32s")
 _PREFIX = Struct("!II")
 _CHECK = Struct("!I")
 _RECORD_CHUNKS: Final = 65536
-"""In one record at most, so that a reader need not hold more than that."""
+"""The maximum per record, which bounds a reader's memory."""
 _MAX_BODY: Final = _RECORD_CHUNKS * (4 + 20)
-"""A leaf, and in the worst case a run with two numbers of ten bytes, for each chunk."""
+"""Per chunk: one checksum and, at worst, a run of two ten-byte numbers."""
 
 
 class Subject(Record):
-    """The file and version that a journal belongs to; the journal of any other is not read."""
+    """Identifies the file and version that a journal belongs to."""
 
     transfer: bytes
     """16 bytes."""
     position: int
-    """Tells the files of one transfer apart."""
+    """Distinguishes the files of one transfer."""
     size: int
     chunk_bytes: int
     identity: bytes
@@ -66,8 +66,7 @@ class Subject(Record):
 
 
 class Journal(Descriptor):
-    """Made by :func:`create_journal` and :func:`open_journal`. ``bits`` and ``leaves`` (one for each
-    chunk of the file) are its content; read only."""
+    """An open chunk journal, with read-only ``bits`` and ``leaves`` (one checksum per chunk)."""
 
     def __init__(self, path: Path, subject: Subject, descriptor: int) -> None:
         self.path = path
@@ -81,22 +80,18 @@ class Journal(Descriptor):
         self._failed = False
 
     def append(self, bits: bytes, leaves: Callable[[int, int], array[int]]) -> int:
-        """Record the chunks of *bits* that are not on record yet; returns how many that were.
-
-        They must be durable by now. When this returns, the record is.
+        """Durably record the new chunks in *bits*, which must be synced; return their number.
 
         Args:
-          bits: A bitmap of the whole object.
-          leaves: Asked for runs, (first, count); as
-            :meth:`novacron.dwcp.link.Transmission.leaves`.
+          leaves: Returns the checksums of a run, given (first, count).
 
         Raises:
-          OSError: the disk is full or broken. What was on record still is. After a failed sync no
-            more can be recorded: create the journal anew.
-          ValueError: *leaves* gave more or fewer than it was asked for. Nothing was recorded.
+          OSError: the disk is full or failing. Earlier records remain valid. After a failed sync,
+            the journal must be recreated.
+          ValueError: *leaves* returned the wrong number of checksums. Nothing was recorded.
         """
         if self._failed:
-            raise OSError(errno.EIO, "a sync of this journal failed before", str(self.path))
+            raise OSError(errno.EIO, "an earlier sync of this journal failed", str(self.path))
         new = list(runs.runs_of(runs.difference(bits, self.bits), self.subject.chunks))
         records = []
         check = self._check
@@ -104,7 +99,7 @@ class Journal(Descriptor):
             values = [leaves(first, count) for first, count in part]
             for (first, count), piece in zip(part, values, strict=True):
                 if len(piece) != count:
-                    raise ValueError(f"{len(piece)} leaves for {count} chunks")
+                    raise ValueError(f"got {len(piece)} checksums for {count} chunks")
                 self.leaves[first : first + count] = piece
             record, check = _pack(part, values, check)
             records.append(record)
@@ -114,14 +109,14 @@ class Journal(Descriptor):
         try:
             write_exactly(self.descriptor, data, self._end)
         except OSError:
-            # Half a record would end what a reader believes, also of what is appended behind it.
+            # A torn record would hide all later ones from a reader.
             with contextlib.suppress(OSError):
                 os.ftruncate(self.descriptor, self._end)
             raise
         try:
             os.fdatasync(self.descriptor)
         except OSError:
-            # The kernel may have dropped the pages; another sync would then say that all is well.
+            # The kernel may have dropped the dirty pages, so a retry would falsely succeed.
             self._failed = True
             raise
         self._end += len(data)
@@ -129,11 +124,11 @@ class Journal(Descriptor):
         return sum(runs.set_run(self.bits, first, count) for first, count in new)
 
     def _read(self) -> None:
-        """Read the records up to the first damaged one."""
+        """Read journal records up to the first corrupt one."""
         with open(self.descriptor, "rb", closefd=False) as file:
             if file.read(len(self._head)) != self._head:
                 raise JournalError(
-                    f"{self.path} is damaged, or the journal of another file or version"
+                    f"journal {self.path} is corrupt or belongs to another file or version"
                 )
             while True:
                 prefix = file.read(_PREFIX.size + _CHECK.size)
@@ -154,7 +149,7 @@ class Journal(Descriptor):
     def _take_body(self, body: memoryview, runs_size: int) -> bool:
         try:
             part = list(runs.unpack_runs(body[:runs_size], self.subject.chunks))
-            # Counted before anything of that size is made.
+            # Validate the size before allocating.
             if sum(count for _, count in part) * 4 != len(body) - runs_size:
                 return False
             runs.place_leaves(body[runs_size:], part, self.leaves)
@@ -168,16 +163,9 @@ class Journal(Descriptor):
 def create_journal(
     path: Path, subject: Subject, bits: bytes | None = None, leaves: array[int] | None = None
 ) -> Journal:
-    """A journal that replaces whatever is at *path*, durably, with *bits* on record.
+    """Atomically create or replace the journal at *path* with *bits*, or raise OSError.
 
-    A crash leaves the old one or the new. To take back chunks that turned out wrong, create the
-    journal anew with those that are left.
-
-    Args:
-      leaves: One for each chunk of the object.
-
-    Raises:
-      OSError: the disk is full, the directory is missing, permission is denied.
+    *leaves* has one checksum per chunk. To remove chunks, recreate the journal without them.
     """
     temporary = path.with_name(f".{path.name}.{secrets.token_hex(4)}.tmp")
     flags = os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
@@ -197,18 +185,18 @@ def create_journal(
 
 
 def open_journal(path: Path, subject: Subject) -> Journal:
-    """The journal of an object that was interrupted, ready to be appended to.
+    """Open the journal of an interrupted file for appending.
 
     Raises:
-      FileNotFoundError: there is none: create it.
-      JournalError: it is damaged from its first bytes on, or about something else.
-      OSError: it cannot be read, or what follows a torn record cannot be cut off.
+      FileNotFoundError: there is no journal.
+      JournalError: the header is corrupt or describes another file.
+      OSError: the journal cannot be read or truncated after a torn record.
     """
     descriptor = os.open(path, os.O_RDWR | os.O_NOFOLLOW | os.O_CLOEXEC)
     journal = Journal(path, subject, descriptor)
     try:
         journal._read()
-        # Otherwise a shorter record written over it could be followed by the old one's rest.
+        # Otherwise a shorter new record could be followed by stale bytes.
         os.ftruncate(descriptor, journal._end)
     except BaseException:
         journal.close()
@@ -217,7 +205,7 @@ def open_journal(path: Path, subject: Subject) -> Journal:
 
 
 def _parts(new: list[runs.Run]) -> list[list[runs.Run]]:
-    """*new* cut into records."""
+    """Split runs of chunks into record-sized groups."""
     parts: list[list[runs.Run]] = []
     room = 0
     for first, count in new:

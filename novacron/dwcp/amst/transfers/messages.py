@@ -1,4 +1,4 @@
-"""The requests and answers of the transfer protocol; ``docs/reference/amst-protocol.md`` has their order.
+"""Transfer protocol requests and responses; see ``docs/reference/amst-protocol.md``.
 
 Each field is annotated with its check, and a peer's message is checked before anything acts on it.
 Annotations are objects here, not strings, so that a boot need not compile them.
@@ -31,9 +31,9 @@ from novacron.dwcp.messages import (
 from novacron.errors import NovaCronError
 
 MAX_ENTRIES: Final = 64
-"""In one message. A payload of the peer protocol holds 4096 values, an entry is 23 of them."""
+"""Per message: a peer protocol payload holds 4096 values, and an entry takes 23."""
 HAVE_CHUNKS: Final = 65536
-"""Chunks in one answer to ``amst.have``: their checksums are 256 KiB."""
+"""Chunks per ``amst.have`` response; their checksums take 256 KiB."""
 MAX_RUNS_BYTES: Final = 192 * 1024
 WANTED: Final = ("wanted", "blocks")
 """States of an entry that is to be sent."""
@@ -84,7 +84,7 @@ def _tenant(value: Any) -> str:
     return "" if valid else "must be 1 to 64 letters, digits, dots, dashes and underscores"
 
 
-# Older nodes cut the paths that they only show one byte later.
+# Older nodes truncate display-only paths one byte later.
 _path = text(MAX_PATH_BYTES + 1)
 _Path = Annotated[str, _path]
 _Id = Annotated[bytes, binary(16)]
@@ -101,7 +101,7 @@ _Policy = Annotated[str, one_of(*get_args(DedupPolicy))]
 
 
 class Trouble(Checked):
-    """An error on the wire. Every answer has one as its first field, or None."""
+    """An error on the wire; the first field of every response holds one, or None."""
 
     code: Annotated[str, text(64)]
     what: _Sentence
@@ -119,13 +119,13 @@ _Trouble = Annotated[Trouble | None, optional(nested(Trouble))]
 
 
 class Outcome(Checked):
-    """The answer to a request that returns nothing."""
+    """The response to a request that returns no data."""
 
     trouble: _Trouble
 
 
 class Begin(Checked):
-    """Sender: a transfer begins, or resumes. The receiver ends the previous attempt before it answers.
+    """Sender: start or resume a transfer. The receiver first ends any previous attempt.
 
     ``path``: the destination; ignored if ``expected``, the id of a pull, is set. ``into``: the
     destination is a directory to put the entries in, even a single one.
@@ -151,8 +151,8 @@ class Begun(Checked):
 
 
 class AskDedup(Checked):
-    """Sender, once after :class:`Begin`: the tenant, and whether to look for blocks. ``scheme``: how
-    the sender cuts files, 0 if it does not. ``min_bytes``: smaller files are not worth the search."""
+    """Sender, once after :class:`Begin`: the tenant and deduplication policy. ``scheme``: the
+    chunking scheme, 0 for none. ``min_bytes``: smaller files are not deduplicated."""
 
     transfer: _Id
     tenant: Annotated[str, _tenant]
@@ -162,8 +162,7 @@ class AskDedup(Checked):
 
 
 class Dedup(Checked):
-    """``scheme``: 0 if the receiver will not look for blocks. ``policy``: the one chosen at the node
-    where the transfer was requested."""
+    """The deduplication response: the requesting node's ``policy``; ``scheme`` 0 declines."""
 
     trouble: _Trouble
     policy: _Policy = "never"
@@ -188,7 +187,7 @@ class Entry(Checked):
 
 
 class Entries(Checked):
-    """Sender: the next entries, and the totals of the whole transfer as far as they are known."""
+    """Sender: the next entries, and the transfer's totals so far."""
 
     transfer: _Id
     total_files: _Size
@@ -197,9 +196,11 @@ class Entries(Checked):
 
 
 class EntryState(Checked):
-    """``wanted``: the object is expected now, or after :class:`Start` if ``held`` (chunks) is not 0.
-    ``blocks``: it is expected after :class:`Blocks` and :class:`Start`. ``done``: the receiver has the
-    entry. ``refused``: ``trouble`` says why."""
+    """The receiver's decision on an entry.
+
+    ``wanted``: send it now, or after :class:`Start` if ``held`` (chunks) is not 0. ``blocks``: send
+    it after :class:`Blocks` and :class:`Start`. ``done``: skip it. ``refused``: see ``trouble``.
+    """
 
     entry: _Index
     state: Annotated[str, one_of(*WANTED, "done", "refused")]
@@ -227,15 +228,14 @@ class Blocks(Checked):
 
 
 class BlocksHeld(Checked):
-    """``held``: a bitmap of the page's blocks that the receiver found, verified and copied. It does
-    not look for blocks in chunks that are in its journal."""
+    """A bitmap of the offered blocks that the receiver copied; journalled chunks are skipped."""
 
     trouble: _Trouble
     held: Annotated[bytes, binary(0, MAX_BLOCKS // 8)] = b""
 
 
 class AskHave(Checked):
-    """Sender: which chunks of an object does the receiver have, from chunk ``first`` on?"""
+    """Sender: list the receiver's chunks of an object, starting at chunk ``first``."""
 
     transfer: _Id
     entry: _Index
@@ -253,8 +253,7 @@ class HavePage(Checked):
 
 
 class Start(Checked):
-    """Sender: discard the chunks in ``drop``, or all, since they differ from the source; then expect
-    the object."""
+    """Sender: discard the mismatched chunks in ``drop`` (or all), then expect the object."""
 
     transfer: _Id
     entry: _Index
@@ -268,7 +267,7 @@ class FinishObject(Checked):
 
 
 class Finish(Checked):
-    """Sender: these objects were sent whole; verify their tree hashes and commit the files."""
+    """Sender: these objects are complete; verify their tree hashes and commit the files."""
 
     transfer: _Id
     objects: Annotated[list[FinishObject], list_of(nested(FinishObject), MAX_ENTRIES, 1)]
@@ -285,7 +284,7 @@ class Finished(Checked):
 
 
 class Drop(Checked):
-    """Sender: this entry will not come in this attempt. The receiver keeps its part file."""
+    """Sender: this attempt skips the entry; the receiver keeps its partial file."""
 
     transfer: _Id
     entry: _Index
@@ -300,8 +299,7 @@ class FileFault(Checked):
 
 
 class Skipped(Checked):
-    """Sender, before the end: how many files were skipped, and the first of them. The command that
-    reports them may run at the receiver."""
+    """Sender: the number of skipped files and the first few, for reporting at the receiver."""
 
     transfer: _Id
     total: _Size
@@ -309,7 +307,7 @@ class Skipped(Checked):
 
 
 class End(Checked):
-    """Sender: the transfer is over. Part files stay if it failed, and go if it was cancelled."""
+    """Sender: the transfer ended. Partial files remain if it failed, not if it was cancelled."""
 
     transfer: _Id
     state: Annotated[str, one_of("done", "failed", "cancelled")]
@@ -317,7 +315,7 @@ class End(Checked):
 
 
 class Control(Checked):
-    """Receiver: a command of its operator, for the sender to carry out."""
+    """Receiver: an operator's command for the sender to execute."""
 
     transfer: _Id
     action: Annotated[str, one_of("pause", "resume", "cancel", "limit")]
@@ -341,7 +339,7 @@ class Pull(Checked):
     priority: _Priority
     limit_bps: _Size
     deadline_ms: _Size
-    """From now; 0: none."""
+    """Relative to now; 0 for no deadline."""
     again: _Flag
     """Start the transfer even if it failed before."""
 
@@ -374,4 +372,4 @@ REQUESTS: Final[dict[type[Message], tuple[str, Callable[[Trouble | None], Messag
     Pull: ("amst.pull", Outcome),
     OpenStream: ("amst.stream", Outcome),
 }
-"""The method and the answer of each request. A refusal is the answer with its defaults."""
+"""The method and response type of each request; a refusal leaves the other fields default."""

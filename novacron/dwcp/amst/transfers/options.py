@@ -13,7 +13,7 @@ from novacron.record import Record
 
 MAX_PATHS: Final = 1000
 MAX_PATH_BYTES: Final = 4095
-"""PATH_MAX without its final zero. A longer path could be created, but no program could open it."""
+"""PATH_MAX without the terminating NUL; no program could open a longer path."""
 TENANT_PATTERN: Final = r"^[A-Za-z0-9._-]{1,64}$"
 
 Priority: TypeAlias = Literal["urgent", "normal", "background"]
@@ -28,7 +28,7 @@ class TransferOptions(Record):
     """Copy *paths* of the sender to *path* of the receiver, as ``cp -r`` would."""
 
     paths: list[str]
-    """Empty at a receiver that did not ask for the transfer."""
+    """Empty at the receiver of a pushed transfer."""
     path: str
     """Absolute, or relative to the first of the receiver's ``dwcp.amst.directories``."""
     recursive: bool = True
@@ -37,9 +37,9 @@ class TransferOptions(Record):
     """What to do if a file changes while it is sent."""
     priority: Priority = "normal"
     limit_bps: int = 0
-    """Bytes a second at most; 0: no limit."""
+    """The rate limit in bytes per second; 0 for none."""
     floor_bps: int = 0
-    """Bytes a second that other traffic on the link leaves to this transfer."""
+    """Bytes per second reserved for this transfer against other traffic on the link."""
     deadline_at: float | None = None
     """Seconds since the epoch."""
     codec: str = ""
@@ -56,10 +56,10 @@ class TransferOptions(Record):
 
     @property
     def traffic(self) -> Traffic:
-        """Never the control class: however urgent, files must not delay control messages."""
+        """The link traffic class; never control, since files must not delay control messages."""
         return _TRAFFIC[self.priority]
 
 
 def priority_at(index: int) -> Priority:
-    """The priority that a message names; the lowest if only a newer release has it."""
+    """Return the priority with this wire index; unknown indexes map to the lowest."""
     return PRIORITIES[min(index, len(PRIORITIES) - 1)]

@@ -1,4 +1,4 @@
-"""The sending end of a transfer: one attempt after another, until it is done or has failed."""
+"""The sending end of a transfer: retries attempts until it succeeds or fails."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ class Outgoing(Transfer):
         super().__init__(context, record)
         self.throttle = Throttle(self)
         self.ending = False
-        """The result is decided, and the receiver is being told."""
+        """The result is final and the receiver is being notified."""
         self._generations = itertools.count(1)
         self._running = trio.CancelScope()
         self._all_sent = record.state == "finishing"
@@ -65,9 +65,9 @@ class Outgoing(Transfer):
                 error = contained(exc, "the transfer")
         if timed.cancelled_caught:
             error = DeadlineError(
-                "the transfer was not done by its deadline",
-                why=f"{self.counters.progress().done_bytes} of {self.counters.bytes_total} bytes are there",
-                remedy="send it again with a later one; it goes on from there",
+                "the transfer missed its deadline",
+                why=f"{self.counters.progress().done_bytes} of {self.counters.bytes_total} bytes were transferred",
+                remedy="send again with a later deadline to resume the transfer",
             )
         state = "cancelled" if self._running.cancel_called else "failed" if error else "done"
         self.ending = True
@@ -100,12 +100,12 @@ class Outgoing(Transfer):
                     backoff.failures, interrupted_at = 0, None
                 if interrupted_at is None:
                     interrupted_at = now
-                    self.log.info("a transfer was interrupted: %s", exc)
+                    self.log.info("transfer interrupted: %s", exc)
                 if now - interrupted_at > self.context.settings.retry_for:
                     raise PeerUnreachableError(
                         "the transfer was interrupted for too long",
                         why=str(exc),
-                        remedy="send it again when the other node can be reached; it resumes",
+                        remedy="send again once the peer is reachable to resume the transfer",
                         key="dwcp.amst.retry_for",
                     ) from exc
                 if not self.record.paused:
@@ -135,7 +135,7 @@ class Outgoing(Transfer):
         except NetworkError as exc:
             # Retry even if the peer is unknown: after a restart of this node, the peer may dial first.
             raise PeerUnreachableError(
-                f"node {self.peer} cannot be reached", why=str(exc), remedy=exc.remedy, key=exc.key
+                f"cannot reach node {self.peer}", why=str(exc), remedy=exc.remedy, key=exc.key
             ) from exc
 
     async def _begin(self, link: Link) -> None:
@@ -158,17 +158,17 @@ class Outgoing(Transfer):
         self.destination = (await self.client.ask(begin, Begun)).destination or options.path
 
     async def _agree_on_dedup(self) -> str:
-        """Name the tenant to the receiver; returns the policy of deduplication that both follow."""
+        """Send the tenant to the receiver and return the negotiated deduplication policy."""
         options, settings = self.options, self.context.blocks.settings
         policy, tenant = options.dedup or settings.dedup, options.tenant or settings.tenant
-        # If this node's operator has turned it off, a node that pulls cannot have it either.
+        # A pulling node cannot override this node's "never".
         usable = self.context.blocks.cut is not None and policy != "never"
-        # Within one host copying is faster than hashing, unless an old version of the file is there.
+        # On one host, copying is faster than hashing unless an old version may exist.
         near = self.client.on_this_host() and not options.overwrite
         if not usable or (policy == "auto" and near):
             policy = "never"
         if policy == "never" and not self.record.pulled and tenant == settings.tenant:
-            return "never"  # the receiver assumes as much
+            return "never"  # the receiver's default
         scheme = SCHEME.number if usable else NO_SCHEME
         try:
             request = AskDedup(self.id, tenant, policy, scheme, settings.dedup_min_bytes)
@@ -176,13 +176,12 @@ class Outgoing(Transfer):
         except UnknownRequestError:
             return "never"
         if answer.scheme not in (NO_SCHEME, scheme):
-            raise MessageError("the receiver cuts files in a way that was not offered")
+            raise MessageError("the receiver chose a chunking scheme that was not offered")
         return "never" if answer.scheme == NO_SCHEME else answer.policy
 
     async def _finish(self) -> None:
         self.change("finishing")
-        # Saved first: after a crash this node must not offer everything again to a receiver that has
-        # forgotten the transfer.
+        # Save first, so that a crash does not re-offer everything to a finished receiver.
         await self.save()
         if self.counters.files_skipped:
             with contextlib.suppress(UnknownRequestError):
@@ -190,7 +189,7 @@ class Outgoing(Transfer):
         try:
             await self.client.ask(End(self.id, "done", None), Outcome, within=SYNC_TIMEOUT)
         except TransferUnknownError:
-            return  # the receiver finished, and was restarted since
+            return  # the receiver finished and has since restarted
         except PeerUnreachableError:
             raise  # it may have finished: repeat only this request
         except NovaCronError:
@@ -218,10 +217,10 @@ class Outgoing(Transfer):
 
     async def _cancel(self) -> None:
         if self.state == "failed":
-            # The receiver keeps part files for a retry that will not come.
+            # Let the receiver remove the partial files that it kept for a retry.
             await self._notify_peer(End(self.id, "cancelled", None))
         elif not self.ended:
             self._running.cancel()
             await self.over.wait()
-            # Once the caller has its answer, the transfer must not come back even after a crash.
+            # Once acknowledged, the cancellation must survive a crash.
             await self.save()

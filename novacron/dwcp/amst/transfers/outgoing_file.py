@@ -1,4 +1,4 @@
-"""Sending one file: find out what the receiver has of it, and hand the rest to the link."""
+"""Sends one file: finds what the receiver already has and hands the rest to the link."""
 
 from __future__ import annotations
 
@@ -38,12 +38,12 @@ from novacron.record import Record
 SMALL_BYTES: Final = 1 << 20
 """Files up to this size are charged to the rate limit before they start."""
 _GIVE_UP_BYTES: Final = 1 << 30
-"""With the policy auto, no more blocks are offered after so many bytes without a hit: versions and
-clones begin alike, and hashing a whole image in vain costs minutes."""
+"""With policy auto, stop offering blocks after this many bytes without a match: versions and clones
+match early, and hashing a whole image in vain takes minutes."""
 
 
 class Terms(Record):
-    """What sender and receiver have agreed on for one attempt."""
+    """The parameters negotiated for one transfer attempt."""
 
     link: Link
     generation: int
@@ -63,16 +63,16 @@ class Throttle:
 
     @property
     def allowed_bps(self) -> int:
-        """The lower of the two limits; 0: there is none."""
+        """The effective rate limit in bytes per second; 0 for none."""
         return min(filter(None, (self._transfer.options.limit_bps, self._held_bps)), default=0)
 
     def hold(self, bytes_per_second: int) -> None:
-        """Set a second limit beside the operator's, for the sake of other traffic; 0: none."""
+        """Set a second rate limit, beside the operator's, to protect other traffic; 0 for none."""
         self._held_bps = bytes_per_second
         self.share()
 
     def share(self) -> None:
-        """Divide the limit among the objects."""
+        """Divide the transfer's rate limit among its active objects."""
         large = [transmission for transmission, size in self._active.items() if size > SMALL_BYTES]
         part = shares(self.allowed_bps, len(large), len(large) < len(self._active))
         for transmission in large:
@@ -97,8 +97,8 @@ class Throttle:
 
 
 class OutgoingFile:
-    """The open *file* on its way. Methods raise SourceChangedError, SourceReadError or OSError about
-    the file, and any other NovaCronError about the receiver or the link."""
+    """A file being sent. Errors about the file itself are SourceChangedError, SourceReadError or
+    OSError; any other NovaCronError concerns the receiver or the link."""
 
     def __init__(
         self, transfer: Transfer, throttle: Throttle, terms: Terms, file: SourceFile
@@ -112,10 +112,10 @@ class OutgoingFile:
         self._have: Have | None = None
         """The whole chunks that the receiver has."""
         self._parts: Sequence[Range] = ()
-        """The ranges that it has of other chunks."""
+        """The byte ranges that the receiver has of other chunks."""
 
     async def send(self, number: int, state: EntryState) -> bytes:
-        """Send what is missing as object *number*; returns the tree hash of the file."""
+        """Send the file's missing chunks as object *number*; return its tree hash."""
         deduplicated = await self._find_held(state)
         self._transfer.counters.deduplicated += deduplicated
         try:
@@ -153,7 +153,7 @@ class OutgoingFile:
             transfer.counters.count_parts(sum(size for _, size in self._parts))
             return transmission.leaves(0, self._chunks)
         except SourceReadError:
-            self._file.check_unchanged()  # if it was truncated, that is the better reason
+            self._file.check_unchanged()  # report truncation as the cause
             raise
         finally:
             await transmission.aclose()
@@ -162,8 +162,7 @@ class OutgoingFile:
                 throttle.share()
 
     async def _find_held(self, state: EntryState) -> int:
-        """Learn what the receiver has from an earlier attempt or in other files; returns the bytes of
-        whole chunks that it found in other files."""
+        """Find the data that the receiver already has; return the whole-chunk bytes deduplicated."""
         if state.state == "wanted" and not state.held:
             return 0
         known = Checksums(self._entry.size, self._terms.chunk_bytes)
@@ -171,7 +170,7 @@ class OutgoingFile:
             await self._compare(known)
             return 0
         if self._terms.dedup == "never":
-            raise MessageError("the receiver asks for blocks, which was not agreed on")
+            raise MessageError("the receiver requested blocks although deduplication is off")
         tally = await self._offer_blocks(known)
         claimed = await self._compare(known)
         if "delta" in self._terms.link.codecs:
@@ -179,7 +178,7 @@ class OutgoingFile:
         return tally.whole_bytes(self._have.bits) if self._have is not None else 0
 
     async def _offer_blocks(self, known: Checksums) -> Tally:
-        """Send the hashes of the file's blocks, page by page. Fills *known* on the way."""
+        """Send the hashes of the file's blocks page by page, adding chunk checksums to *known*."""
         entry, transfer, library = self._entry, self._transfer, self._transfer.context.blocks
         assert library.cut is not None
         blocks = blocks_of(self._file.descriptor, entry.size, library.cut, checksums=known)
@@ -188,11 +187,11 @@ class OutgoingFile:
         async def offer(page: list[Block], begin: int, end: int, last: bool) -> None:
             places, digests = pack_places(page, begin), b"".join(digest for _, _, digest in page)
             message = Blocks(transfer.id, entry.position, begin, end, places, digests, last)
-            # Before it answers the first page, the receiver indexes the file that it will overwrite.
+            # For the first page, the receiver first indexes its basis file.
             read = MAX_BLOCKS * SCHEME.maximum if begin else 2 * entry.size
             answer = await transfer.client.ask(message, BlocksHeld, disk_bytes=read)
             if len(answer.held) != runs.bitmap_bytes(len(page)):
-                raise MessageError("the receiver answered for other blocks than were offered")
+                raise MessageError("the receiver's block bitmap does not match the offered blocks")
             tally.add(page, answer.held)
 
         page: list[Block] = []
@@ -202,13 +201,13 @@ class OutgoingFile:
             await self._throttle.wait_unpaused()
             end = sum(page[-1][:2])
             following: list[Block] = []
-            # The next page is cut while the receiver searches.
+            # Chunk the next page while the receiver searches.
             await _together(
                 partial(offer, page, begin, end, False), partial(self._cut_page, blocks, following)
             )
             begin, page = end, following
             if self._terms.dedup != "always" and not tally.hits and end >= _GIVE_UP_BYTES:
-                transfer.log.info("the receiver holds nothing of %s", entry.path)
+                transfer.log.info("no matching blocks for %s at the receiver", entry.path)
                 return tally
         await self._throttle.wait_unpaused()
         await offer(page, begin, entry.size, True)
@@ -221,12 +220,14 @@ class OutgoingFile:
             while batch := await trio.to_thread.run_sync(take, rest, BATCH_BLOCKS, limiter=threads):
                 page += batch
         except (OSError, EOFError) as exc:
-            self._file.check_unchanged()  # if it was truncated, that is the better reason
+            self._file.check_unchanged()  # report truncation as the cause
             raise SourceReadError(f"cannot read {self._file.path!r}", why=str(exc)) from exc
 
     async def _compare(self, known: Checksums) -> bytearray:
-        """Compare the receiver's chunks with the source, have it drop those that differ and expect the
-        rest. Reads only chunks that are not *known*. Returns the bitmap of all that it claimed."""
+        """Verify the receiver's chunks against the source and have it drop the mismatches.
+
+        Reads only chunks that are not in *known*. Returns the bitmap of all claimed chunks.
+        """
         entry, transfer, chunks = self._entry, self._transfer, self._chunks
         claimed, leaves = await self._ask_have()
         unknown = runs.difference(claimed, known.bits)
@@ -250,7 +251,7 @@ class OutgoingFile:
         return claimed
 
     async def _ask_have(self) -> tuple[bytearray, array[int]]:
-        """The bitmap of the receiver's chunks, and their checksums."""
+        """Fetch the bitmap and checksums of the chunks that the receiver has."""
         held = bytearray(runs.bitmap_bytes(self._chunks))
         leaves = array("I", bytes(4)) * self._chunks
         request = AskHave(self._transfer.id, self._entry.position, 0)
@@ -260,7 +261,7 @@ class OutgoingFile:
                 found = list(runs.unpack_runs(page.runs, self._chunks))
                 runs.place_leaves(page.leaves, found, leaves)
             except ValueError as exc:
-                raise MessageError("the receiver sent a bad set of chunks", why=str(exc)) from exc
+                raise MessageError("the receiver sent an invalid chunk list", why=str(exc)) from exc
             for first, count in found:
                 runs.set_run(held, first, count)
             if not request.first < page.next < self._chunks:
@@ -269,7 +270,7 @@ class OutgoingFile:
 
 
 async def _together(*steps: Callable[[], Awaitable[None]]) -> None:
-    """Run *steps* at once. The first error is raised bare: in a group it would not count as retryable."""
+    """Run *steps* concurrently; raise the first error ungrouped, so that it can be retried."""
     failures: list[NovaCronError] = []
 
     async def run(step: Callable[[], Awaitable[None]]) -> None:

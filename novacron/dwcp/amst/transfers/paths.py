@@ -1,11 +1,10 @@
-"""Confines the paths that transfers write to, and read for other nodes, to the configured directories.
+"""Confines transfer destinations, and sources read for peers, to the configured directories.
 
-A path is taken apart as text first: nothing that goes up, no control characters, nothing that is not
-UTF-8. Then each directory on the way is opened from the one before, and a symbolic link is refused
-in every place but the configured directory itself, which the operator chose. Nobody can swap one in
-between a check and its use, because there is no check apart from the use.
+A path is first validated as text: no "..", control characters or invalid UTF-8. Each directory is
+then opened relative to its parent, refusing symbolic links except at the configured directory
+itself, so there is no check-to-use race.
 
-Everything here but :func:`fault_of_name` blocks on the disk: call it in a worker thread.
+Everything but :func:`validate_name` blocks on the disk: call it in a worker thread.
 """
 
 from __future__ import annotations
@@ -24,40 +23,39 @@ from novacron.dwcp.errors import PathDeniedError, TargetWriteError
 
 KEY: Final = "dwcp.amst.directories"
 PART_SUFFIX: Final = ".novacron-part"
-"""Ends the names of part files, which no destination may have."""
+"""The suffix of partial files; destinations may not use it."""
 MAX_NAME_BYTES: Final = 255
-"""The longest name that every Linux file system takes."""
 _DIRECTORY: Final = os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC
 _UNFIT: Final = frozenset({"Cc", "Cs", "Zl", "Zp"})
-"""Unicode's control characters, halves of surrogate pairs, and separators of lines."""
+"""Unicode control characters, surrogates, and line and paragraph separators."""
 
 
 def fault_of_name(name: str) -> str:
-    """Why *name* cannot be one component of a path; empty where it can."""
+    """Return why *name* is not a valid path component, or "" if it is valid."""
     if not name:
-        return "a part of it is empty"
+        return "a path component is empty"
     if name in (".", ".."):
-        return f"{name!r} is not followed"
+        return f"{name!r} is not allowed as a path component"
     if "/" in name:
-        return "a name holds a slash"
+        return "a path component contains a slash"
     if any(unicodedata.category(character) in _UNFIT for character in name):
-        return f"the name {name!r} has control characters, or is not UTF-8"
+        return f"the name {name!r} contains control characters or invalid UTF-8"
     if len(name.encode()) > MAX_NAME_BYTES:
-        return f"a name is longer than {MAX_NAME_BYTES} bytes"
+        return f"a path component is longer than {MAX_NAME_BYTES} bytes"
     if name.startswith(".") and name.endswith(PART_SUFFIX):
-        return f"{name!r} is what unfinished files are called"
+        return f"the name {name!r} is reserved for partial files"
     return ""
 
 
 def fault_of_path(path: str) -> str:
-    """Why *path* cannot be that of an entry below a destination; empty where it can."""
+    """Return why *path* is not a valid relative entry path, or "" if it is valid."""
     if len(path.encode(errors="surrogatepass")) > MAX_PATH_BYTES:
-        return f"it is longer than {MAX_PATH_BYTES} bytes"
+        return f"the path is longer than {MAX_PATH_BYTES} bytes"
     return next(filter(None, map(fault_of_name, path.split("/"))), "")
 
 
 class Place(Descriptor):
-    """An open directory and a name in it; ``""``: the directory itself. *path* is for messages."""
+    """An open directory and a name in it ("" for the directory itself); *path* is for messages."""
 
     def __init__(self, descriptor: int, name: str, path: str) -> None:
         super().__init__(descriptor)
@@ -65,8 +63,7 @@ class Place(Descriptor):
         self.path = path
 
     def open_below(self, path: str) -> Place:
-        """The place of the entry *path* in this directory; missing directories are made. Raises what
-        :meth:`Confinement.open_target` does."""
+        """Open the location of entry *path* in this directory, creating missing parents."""
         if fault := fault_of_path(path):
             raise _denied(path, fault)
         *parts, name = path.split("/")
@@ -79,20 +76,21 @@ class Confinement:
     """The directories in which transfers may write."""
 
     def __init__(self, directories: Sequence[Path | str]) -> None:
-        """*directories*: absolute; at least one. Relative paths are below the first."""
+        """Take one or more absolute *directories*; relative paths resolve against the first."""
         self.directories = tuple(os.path.normpath(directory) for directory in directories)
 
     def absolute(self, path: str) -> str:
-        """*path*, with the first directory before it where it is relative."""
+        """Resolve a relative *path* against the first configured directory."""
         return path if path.startswith("/") else f"{self.directories[0].rstrip('/')}/{path}"
 
     def open_target(self, path: str, *, into: bool) -> Place:
-        """The destination *path*; missing directories are made. It is a directory to put files in with
-        *into*, with a final slash, or if it is a configured one. Otherwise the place has a name.
+        """Open the location of destination *path*, creating missing directories.
+
+        With *into*, a trailing slash or a configured directory, the result is a directory to fill.
 
         Raises:
-          PathDeniedError: it leads outside, through a symbolic link, or is no path.
-          TargetWriteError: a directory on the way cannot be opened or made.
+          PathDeniedError: the path is invalid, outside the directories or crosses a symlink.
+          TargetWriteError: a parent directory cannot be opened or created.
         """
         root, parts = self.split(path)
         name = "" if into or not parts or path.endswith(("/", "/.")) else parts.pop()
@@ -100,20 +98,19 @@ class Confinement:
         return Place(_descend(_open_root(root), parts, path, make=True), name, where)
 
     def open_source(self, path: str) -> Place:
-        """The place of a source. Raises PathDeniedError, or OSError about a directory on the way."""
+        """Open the location of source *path*; raises PathDeniedError or OSError."""
         root, parts = self.split(path)
         where = "/".join((root.rstrip("/"), *parts)) or "/"
         name = parts.pop() if parts else ""
         return Place(_descend(_open_root(root), parts, path, make=False), name, where)
 
     def split(self, path: str) -> tuple[str, list[str]]:
-        """The configured directory that *path* lies in, going by its text, and the names below that.
-        Does not block. Raises PathDeniedError."""
+        """Split *path* lexically into a configured directory and names, or raise PathDeniedError."""
         if not path:
-            raise _denied(path, "it is empty")
+            raise _denied(path, "the path is empty")
         if len(path.encode(errors="surrogatepass")) > MAX_PATH_BYTES:
-            raise _denied(path, f"it is longer than {MAX_PATH_BYTES} bytes")
-        # "a//b" and "a/./b" are how people and scripts write "a/b".
+            raise _denied(path, f"the path is longer than {MAX_PATH_BYTES} bytes")
+        # Treat "a//b" and "a/./b" as "a/b".
         names = [part for part in path.split("/") if part not in ("", ".")]
         if fault := next(filter(None, map(fault_of_name, names)), ""):
             raise _denied(path, fault)
@@ -123,10 +120,10 @@ class Confinement:
             above = [part for part in root.split("/") if part]
             if names[: len(above)] == above:
                 return root, names[len(above) :]
-        raise _denied(path, f"it is not below {' or '.join(self.directories)}")
+        raise _denied(path, f"the path is outside {' and '.join(self.directories)}")
 
     def contains(self, path: str) -> bool:
-        """Whether :meth:`split` accepts *path*."""
+        """Return whether *path* is lexically inside a configured directory."""
         with contextlib.suppress(PathDeniedError):
             return bool(self.split(path))
         return False
@@ -139,13 +136,13 @@ def _open_root(root: str) -> int:
         raise TargetWriteError(
             f"cannot open the directory {root}",
             why=exc.strerror or str(exc),
-            remedy="make it, owned by the user the node runs as, or name another one",
+            remedy="create the directory, owned by the node's user, or configure another one",
             key=KEY,
         ) from exc
 
 
 def _descend(descriptor: int, parts: list[str], path: str, *, make: bool) -> int:
-    """Open the directory that *parts* lead to. Takes over *descriptor*, where they start."""
+    """Open the directory *parts* below *descriptor*, which this function takes over."""
     for index, part in enumerate(parts):
         try:
             with Descriptor(descriptor):
@@ -153,11 +150,11 @@ def _descend(descriptor: int, parts: list[str], path: str, *, make: bool) -> int
         except OSError as exc:
             way = "/".join(parts[: index + 1])
             if exc.errno in (errno.ELOOP, errno.ENOTDIR):
-                raise _denied(path, f"{way!r} is a symbolic link or no directory") from exc
+                raise _denied(path, f"{way!r} is a symbolic link or not a directory") from exc
             if not make:
                 raise
             raise TargetWriteError(
-                f"cannot use the directory {way!r} on the way to {path!r}",
+                f"cannot use parent directory {way!r} of {path!r}",
                 why=exc.strerror or str(exc),
             ) from exc
     return descriptor
@@ -176,10 +173,7 @@ def _open_directory(parent: int, name: str, *, make: bool) -> int:
 
 
 def make_directory(parent: int, name: str) -> None:
-    """Make the directory *name*, mode 0755, and its entry durable. One that is there is left alone.
-
-    Raises OSError: it cannot be made.
-    """
+    """Durably create directory *name* with mode 0755 unless it exists; raises OSError."""
     with contextlib.suppress(FileExistsError):
         os.mkdir(name, 0o755, dir_fd=parent)
         os.fsync(parent)
@@ -190,6 +184,6 @@ def _denied(path: str, why: str) -> PathDeniedError:
     return PathDeniedError(
         f"the path {shown!r} is not allowed",
         why=why,
-        remedy="name a place below one of the directories for transfers, or allow another one",
+        remedy="use a path inside one of the transfer directories, or allow another directory",
         key=KEY,
     )
