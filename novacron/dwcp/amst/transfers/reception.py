@@ -1,7 +1,7 @@
 """One attempt at the receiving end: all files that come over one link.
 
-Several requests of the sender are served at once, while the content comes over the link. After
-:meth:`Reception.close` no request is admitted, and those still being served leave nothing behind.
+The sender's requests are served concurrently while content arrives over the link. After
+:meth:`ReceiveAttempt.close`, new requests are refused and running ones leave nothing behind.
 """
 
 from __future__ import annotations
@@ -51,14 +51,14 @@ from novacron.dwcp.messages import Message
 from novacron.errors import NovaCronError
 
 MAX_OBJECTS: Final = 256
-"""Files of one transfer that are open at once; a sender offers half as many."""
+"""Open files per transfer; a sender offers at most half as many."""
 
 _SLOT_TIMEOUT: Final = 45.0
-"""Seconds to wait until more files may be open; less than the sender waits for its answer."""
+"""How long to wait for a free file slot; shorter than the sender's request timeout."""
 
 
 class Reception:
-    """Takes over *place*, the destination, and *ledger*."""
+    """One receive attempt over one link; owns the destination *place* and *ledger*."""
 
     def __init__(self, transfer: Transfer, link: Link, place: Place, ledger: Ledger) -> None:
         self._transfer = transfer
@@ -73,7 +73,7 @@ class Reception:
         self._served = trio.lowlevel.ParkingLot()
 
     async def serve(self, message: Message) -> Message | None:
-        """Raises LinkLostError if the attempt is over, or the reason to refuse the request."""
+        """Handle a sender's request; raise LinkLostError if the attempt has ended."""
         self._check_open()
         self._serving += 1
         try:
@@ -102,7 +102,7 @@ class Reception:
             self._served.unpark_all()
 
     async def close(self, *, record: bool) -> None:
-        """Stop writing, and close every file. With *record*, journal what has arrived."""
+        """Stop writing and close every file; with *record*, journal the received chunks."""
         self._closed = True
         with trio.CancelScope(shield=True):
             for file in self._files.values():
@@ -120,7 +120,7 @@ class Reception:
 
     def _find(self, entry: int) -> IncomingFile:
         if entry not in self._files:
-            raise TransferUnknownError(f"entry {entry} is not under way at the receiver")
+            raise TransferUnknownError(f"entry {entry} is not in progress at the receiver")
         return self._files[entry]
 
     async def _drop(self, file: IncomingFile, error: NovaCronError) -> None:
@@ -142,16 +142,16 @@ class Reception:
     async def _accept_entries(self, message: Entries) -> EntriesTaken:
         entries, counters = message.entries, self._counters
         if len({entry.entry for entry in entries}) != len(entries):
-            raise MessageError("a peer offered one entry twice in a message")
+            raise MessageError("the peer offered the same entry twice in one message")
         counters.files_total = max(counters.files_total, message.total_files)
         counters.bytes_total = max(counters.bytes_total, message.total_bytes)
         counters.total_known = True
         for entry in entries:
-            if old := self._files.get(entry.entry):  # offered anew, since its source changed
+            if old := self._files.get(entry.entry):  # offered again because its source changed
                 await self._close_file(old, record=False)
                 counters.deduplicated -= old.deduplicated
         if len(self._files) + len(entries) > MAX_OBJECTS:
-            raise MessageError(f"a peer offered more than {MAX_OBJECTS} files at once")
+            raise MessageError(f"the peer offered more than {MAX_OBJECTS} files at once")
         await self._take_slots(len(entries))
         opened: dict[int, IncomingFile] = {}
         try:
@@ -170,8 +170,8 @@ class Reception:
             return await self._context.open_files.take(count)
         raise TransferLimitError(
             "too many files are being received",
-            why=f"there was no room for {count} more within {_SLOT_TIMEOUT:g} s",
-            remedy="send fewer at once, or raise the limit of open files of the node's process",
+            why=f"timed out after {_SLOT_TIMEOUT:g} s waiting to open {count} more",
+            remedy="send fewer files at once, or raise the node's open file limit",
         )
 
     async def _state_of(
@@ -194,14 +194,14 @@ class Reception:
 
     async def _start(self, file: IncomingFile, message: Start) -> None:
         if file.transmission is not None:
-            raise MessageError("a peer started an object twice")
+            raise MessageError("the peer started the same object twice")
         if file.copier is not None:
             await file.copier.stop()
             self._check_open()
         try:
             wrong = list(runs.unpack_runs(message.drop, file.chunks))
         except ValueError as exc:
-            raise MessageError("a peer sent a bad set of chunks", why=str(exc)) from exc
+            raise MessageError("the peer sent an invalid chunk list", why=str(exc)) from exc
         with _using_journal(file):
             await file.discard([(0, file.chunks)] if message.drop_all else wrong)
         self._check_open()
@@ -216,7 +216,7 @@ class Reception:
                 await self._verify(file, root)
                 whole.append(file)
             except Exception as exc:
-                answers[entry] = Trouble.of(contained(exc, "checking what arrived"))
+                answers[entry] = Trouble.of(contained(exc, "verifying a received file"))
         failures = await trio.to_thread.run_sync(self._destinations.commit, whole) if whole else {}
         for file in whole:
             self._release(file)
@@ -241,7 +241,7 @@ class Reception:
             await trio.to_thread.run_sync(self._destinations.abandon, file)
             raise
         except LinkLostError:
-            raise  # `close` journals what has arrived
+            raise  # `close` journals the received chunks
         except NovaCronError as exc:
             await self._drop(file, exc)
             raise

@@ -1,4 +1,4 @@
-"""The transfers that a node knows: running, interrupted, and the last that ended."""
+"""The registry of a node's running, interrupted and recently ended transfers."""
 
 from __future__ import annotations
 
@@ -18,11 +18,8 @@ from novacron.dwcp.errors import TransferRefusedError, TransferUnknownError
 from novacron.observe import Gauge
 
 MIN_PREFIX: Final = 4
-"""Digits of an id that name a transfer."""
 
-STATES: Final = Gauge(
-    "novacron_dwcp_transfers", "Transfers that are not over, by state.", ("state",)
-)
+STATES: Final = Gauge("novacron_dwcp_transfers", "Unfinished transfers, by state.", ("state",))
 
 T = TypeVar("T", bound=Transfer)
 
@@ -35,28 +32,28 @@ class Registry:
             TRANSFERS.inc(role, "failed", by=0)
 
     def __iter__(self) -> Iterator[Transfer]:
-        """Newest first."""
+        """Iterate over the transfers, newest first."""
         return iter(sorted(self._transfers.values(), key=lambda found: -found.record.created_at))
 
     def all(self, kind: type[T]) -> list[T]:
         return [transfer for transfer in self if isinstance(transfer, kind)]
 
     def claim(self, kind: type[T], peer: str, id: bytes) -> T | None:
-        """The transfer that *peer* wants to start, if it exists. Raises TransferRefusedError."""
+        """Return *peer*'s transfer with this id, or None; refuse an id that another one uses."""
         found = self._transfers.get(id)
         if found is not None and (not isinstance(found, kind) or found.peer != peer):
-            raise TransferRefusedError("the transfer's id is another one's")
+            raise TransferRefusedError("the transfer id is in use by another transfer")
         return found
 
     def of_peer(self, kind: type[T], peer: str, id: bytes) -> T:
-        """Raises TransferUnknownError: this node has no such transfer with *peer*."""
+        """Return the transfer with this id and *peer*, or raise TransferUnknownError."""
         found = self._transfers.get(id)
         if not isinstance(found, kind) or found.peer != peer:
-            raise TransferUnknownError(f"the {kind.role} does not know the transfer")
+            raise TransferUnknownError(f"transfer not found at the {kind.role}")
         return found
 
     def find(self, text: str) -> Transfer:
-        """The one transfer whose id begins with *text*. Raises TransferUnknownError."""
+        """Return the only transfer whose id starts with *text*, or raise TransferUnknownError."""
         found = [
             each
             for each in self
@@ -64,15 +61,15 @@ class Registry:
         ]
         if len(found) != 1:
             raise TransferUnknownError(
-                f"{text!r} may be any of {len(found)} transfers"
+                f"ambiguous id prefix {text!r} matches {len(found)} transfers"
                 if found
-                else f"no transfer {text!r}",
-                remedy=f"give {MIN_PREFIX} or more digits of the id of a listed transfer",
+                else f"transfer {text!r} not found",
+                remedy=f"give at least {MIN_PREFIX} digits of a listed transfer's id",
             )
         return found[0]
 
     def add(self, transfer: Transfer) -> None:
-        """Replaces a failed transfer of the same id. Starts the task of one that this node drives."""
+        """Register a transfer, replacing any with its id, and start it if this node drives it."""
         self._transfers[transfer.id] = transfer
         transfer.notify = self._changed
         self._changed()
@@ -87,8 +84,7 @@ class Registry:
     async def launch(
         self, kind: type[Outgoing | Pulled], context: Context, record: TransferRecord
     ) -> Transfer:
-        """Store and start a new transfer. If an equal one is running, return that; if it failed, take
-        over its id, since the receiver has kept its part files.
+        """Store and start a transfer; return an identical running one, or resume a failed one.
 
         Raises:
           SourceInvalidError, SourceReadError, PathDeniedError: a path cannot be sent.
@@ -102,7 +98,7 @@ class Registry:
         transfer = kind(context, record._replace(chunk_bytes=context.settings.chunk_bytes))
         if kind is Outgoing:
             async with open_sources(transfer):
-                pass  # the caller learns at once what cannot be sent
+                pass  # fail early if a source cannot be sent
         await trio.to_thread.run_sync(transfer.store.save, transfer.record)
         self.add(transfer)
         return transfer

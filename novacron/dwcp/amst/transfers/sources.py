@@ -1,15 +1,14 @@
-"""The sources of a transfer: PATHs, walked into entries and opened one after the other.
+"""Walks a transfer's source paths into entries and opens their files.
 
-It goes by the rules of ``cp -r``:
+The rules are those of ``cp -r``:
 
-* An entry's path begins with the last part of its PATH: ``/vm/a`` gives ``a``, or ``a``, ``a/b``, …
-  for a directory. A slash at the end of a PATH changes nothing (``rsync`` thinks otherwise).
-* A PATH without a name of its own (``.``, ``..``, ``/``, ``dir/.``) gives what is in it, without a
-  directory around. It can only be sent alone.
-* A symbolic link that is a PATH is followed. One inside a directory is skipped, like sockets, pipes
-  and devices, and so is what the other side would refuse for its name; ``skipped`` says which.
-* Mode bits and the time of the last change go along; owners, extended attributes, access lists and
-  hard links do not.
+* An entry's path starts with the last component of its PATH: ``/vm/a`` gives ``a``, ``a/b``, …
+  Unlike in ``rsync``, a trailing slash changes nothing.
+* A PATH without a name (``.``, ``..``, ``/``, ``dir/.``) yields only its contents, and must be the
+  only PATH.
+* A PATH that is a symbolic link is followed. Inside a directory, symbolic links, special files and
+  invalid names are skipped and listed in ``skipped``.
+* Permissions and mtime are preserved; owners, extended attributes, ACLs and hard links are not.
 
 Everything here blocks on the disk: call it in a worker thread.
 """
@@ -32,14 +31,14 @@ from novacron.dwcp.errors import SourceChangedError, SourceInvalidError, SourceR
 from novacron.record import Record
 
 MAX_SKIPPED: Final = 1000
-"""Skipped paths that are kept; further ones are only counted."""
+"""Skipped paths that are listed; further ones are only counted."""
 MAX_DEPTH: Final = 100
-"""Directories inside each other; each costs a descriptor while it is walked."""
+"""Each directory level holds a descriptor during the walk."""
 _BLOCK_BYTES: Final = 512
-"""Unit of st_blocks, whatever the file system's own is."""
+"""The unit of st_blocks, regardless of the file system's block size."""
 _IDENTITY = Struct("!QqqQQ")
 _DIRECTORY: Final = os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC
-# O_NONBLOCK: opening a pipe that was put there in the meantime must not wait for a writer.
+# O_NONBLOCK: do not wait for a writer if the file was replaced by a FIFO.
 _FILE: Final = os.O_RDONLY | os.O_NONBLOCK | os.O_NOCTTY | os.O_CLOEXEC
 
 
@@ -47,7 +46,7 @@ class SourceEntry(Record):
     """A file or directory of a transfer."""
 
     position: int
-    """From 0, in the order of the walk."""
+    """The zero-based index in walk order."""
     path: str
     """Relative, below the destination."""
     kind: str
@@ -57,15 +56,15 @@ class SourceEntry(Record):
     mode: int
     """Permission bits, 0 to 0o777."""
     mtime_ns: int
-    """See :func:`clamped_time`."""
+    """See :func:`clamp_time_ns`."""
     sparse: bool
-    """It takes less room than its size: worth looking for holes."""
+    """The file uses fewer blocks than its size, so it may have holes."""
     identity: bytes
-    """32 bytes, see :func:`identity_of`; of no use on this node."""
+    """32 bytes from :func:`legacy_identity`; only sent to the peer."""
     root: int = 0
-    """Which of the PATHs it belongs to."""
+    """The index of the PATH that the entry belongs to."""
     inode: tuple[int, int] = (0, 0)
-    """Number of its device, and its own there."""
+    """The device and inode numbers."""
 
 
 class SourceFile(Descriptor):
@@ -77,15 +76,11 @@ class SourceFile(Descriptor):
         self.path = path
 
     def check_unchanged(self) -> None:
-        """Call it after the last read: otherwise the content sent may be a mix of two versions.
+        """Raise SourceChangedError if the file's size, mtime or inode changed since listing.
 
-        A write that changes neither the time nor the size is not noticed. Linux 6.13 and later
-        give every write that somebody could tell from the one before another time; older kernels
-        need some 4 ms between the two. Whatever else changes, such as its mode, its links or the times
-        that a backup puts back, leaves the content as it is.
-
-        Raises:
-          SourceChangedError: it is not what it was when it was listed.
+        Call it after the last read, or the data sent may mix two versions. Writes that keep size
+        and mtime go unnoticed; before Linux 6.13, that includes writes within about 4 ms. Metadata
+        changes such as mode or new links are ignored.
         """
         found, entry = os.fstat(self.descriptor), self.entry
         now = found.st_size, clamped_time(found.st_mtime_ns), (found.st_dev, found.st_ino)
@@ -94,31 +89,30 @@ class SourceFile(Descriptor):
 
 
 class _Root(Record):
-    """A PATH: the directory above it if it is confined, the path to open, and the one for messages."""
+    """A source PATH: its parent handle if confined, the path to open and the path to display."""
 
     place: Place | None
     opened: str
     shown: str
     name: str
-    """First part of its entries' paths; empty: they have none."""
+    """The first component of its entries' paths; empty if the PATH has no name."""
 
 
 class Sources:
-    """The PATHs of a transfer. Keeps descriptors of directories open until :meth:`close`."""
+    """The source paths of a transfer; holds directory descriptors until :meth:`close`."""
 
     def __init__(
         self, paths: Sequence[str], *, recursive: bool, confinement: Confinement | None = None
     ) -> None:
-        """
+        """Validate and open the source *paths*.
+
         Args:
-          recursive: Directories may be among them.
-          confinement: Only what lies below its directories is sent, and no PATH may be, or lead
-            through, a symbolic link: for transfers that another node asked for.
+          confinement: Restricts sources to its directories and forbids symbolic links.
 
         Raises:
-          SourceInvalidError: a PATH cannot be sent, or two of them would arrive under one name.
-          SourceReadError: it is not there or may not be read.
-          PathDeniedError: it lies outside of *confinement*.
+          SourceInvalidError: a PATH cannot be sent, or two have the same name.
+          SourceReadError: a PATH is missing or unreadable.
+          PathDeniedError: a PATH is outside *confinement*.
         """
         self.skipped: list[FileFault] = []
         self.skipped_total = 0
@@ -126,16 +120,15 @@ class Sources:
         self._recursive = recursive
         self._roots: list[_Root] = []
         self._above: dict[tuple[int, int], Place] = {}
-        """Directories that PATHs are in, by device and inode: a thousand files of one take one
-        descriptor."""
+        """Parent directories by device and inode, so that siblings share one descriptor."""
         names: set[str] = set()
         try:
             for root in map(self._open_root, paths):
                 self._check_root(root)
                 if not root.name and len(paths) > 1:
-                    raise _invalid(root.shown, "it has no name of its own, so it goes alone")
+                    raise _invalid(root.shown, "a path without a name must be the only source")
                 if root.name in names:
-                    raise _invalid(root.shown, f"another path would arrive as {root.name!r} too")
+                    raise _invalid(root.shown, f"another source path is also named {root.name!r}")
                 names.add(root.name)
                 self._roots.append(root)
         except BaseException:
@@ -143,13 +136,10 @@ class Sources:
             raise
 
     def entries(self) -> Iterator[SourceEntry]:
-        """Walk: a directory before what is in it, names in the order of their bytes, so that the
-        same files give the same entries each time. Holds the names of the directories on the way
-        to where it is, and no more.
+        """Yield all entries depth first, parents first, in reproducible byte order.
 
         Raises:
-          SourceReadError: a PATH went away. What goes away or cannot be read inside a directory is
-            skipped.
+          SourceReadError: a PATH disappeared. Unreadable entries in a directory are skipped.
         """
         self.skipped.clear()
         self.skipped_total = 0
@@ -172,18 +162,18 @@ class Sources:
                 position += 1
 
     def refresh(self, entry: SourceEntry) -> SourceEntry:
-        """*entry* as it is now. Takes a whole walk, which is rare enough. Raises SourceReadError."""
+        """Re-read *entry* with a full walk, which is rarely needed; raises SourceReadError."""
         for found in self.entries():
             if (found.path, found.kind) == (entry.path, entry.kind):
                 return found._replace(position=entry.position)
-        raise SourceReadError(f"{entry.path!r} is gone")
+        raise SourceReadError(f"{entry.path!r} no longer exists")
 
     def open(self, entry: SourceEntry) -> SourceFile:
-        """Open a file of the walk, following no symbolic link that was put in its way since.
+        """Open an entry's file without following symbolic links added since the walk.
 
         Raises:
-          SourceChangedError: it is gone, or not what it was.
-          SourceReadError: it cannot be opened.
+          SourceChangedError: the file was removed or changed.
+          SourceReadError: the file cannot be opened.
         """
         root = self._roots[entry.root]
         below = entry.path.split("/")[1 if root.name else 0 :]
@@ -205,7 +195,7 @@ class Sources:
         return file
 
     def close(self) -> None:
-        """Harmless when repeated."""
+        """Close the sources' directory descriptors. Idempotent."""
         for place in self._above.values():
             place.close()
 
@@ -235,11 +225,11 @@ class Sources:
             if not self._recursive:
                 raise SourceInvalidError(
                     f"cannot send {root.shown!r}",
-                    why="it is a directory",
-                    remedy="ask for directories with what is in them (--recursive), or name files",
+                    why="the path is a directory",
+                    remedy="use --recursive, or name individual files",
                 )
         elif not stat.S_ISREG(found.st_mode):
-            raise _invalid(root.shown, f"it is {_kind(found.st_mode)}")
+            raise _invalid(root.shown, f"the path is {_kind(found.st_mode)}")
 
     def _stat_root(self, root: _Root) -> os.stat_result:
         try:
@@ -281,7 +271,7 @@ class Sources:
     def _walk_directory(
         self, directory: int, above: str, itself: os.stat_result, depth: int
     ) -> Iterator[tuple[str, os.stat_result]]:
-        """Takes over *directory*. Raises OSError before the first entry if it cannot be listed."""
+        """Yield the entries of *directory*, then close it; raise OSError if it is unreadable."""
         with Descriptor(directory):
             names = sorted(os.listdir(directory), key=os.fsencode)
             if above:
@@ -295,9 +285,9 @@ class Sources:
                     elif stat.S_ISREG(found.st_mode):
                         yield path, found
                     elif not stat.S_ISDIR(found.st_mode):
-                        self._skip(path, f"it is {_kind(found.st_mode)}")
+                        self._skip(path, f"the path is {_kind(found.st_mode)}")
                     elif depth >= MAX_DEPTH:
-                        self._skip(path, f"it is more than {MAX_DEPTH} directories deep")
+                        self._skip(path, f"the path is more than {MAX_DEPTH} directories deep")
                     else:
                         below = os.open(name, _DIRECTORY | os.O_NOFOLLOW, dir_fd=directory)
                         yield from self._walk_directory(below, path, found, depth + 1)
@@ -307,27 +297,28 @@ class Sources:
     def _skip(self, path: str, why: str) -> None:
         self.skipped_total += 1
         if len(self.skipped) < MAX_SKIPPED:
-            # For people and messages: nothing that a terminal or UTF-8 chokes on.
+            # Escape anything that is unprintable or invalid UTF-8.
             shown = path if path.isprintable() else ascii(path)
             self.skipped.append(FileFault(shortened(shown, MAX_PATH_BYTES), shortened(why, 1024)))
 
 
 def name_of(path: str) -> str:
-    """The name that the PATH *path* arrives under; empty if it has none of its own."""
+    """Return the name that source *path* gets at the destination, or "" if it has none."""
     name = path.rstrip("/").rpartition("/")[2]
     return "" if name in (".", "..") else name
 
 
 def clamped_time(time_ns: int) -> int:
-    """*time_ns*, or the nearest that a message can hold. File systems have times outside of 1677 to
-    2262, mostly from a clock that was wrong, and what is in the file is worth no less for that."""
+    """Clamp a timestamp to the 64-bit range of messages (years 1677 to 2262)."""
     return min(max(time_ns, -(1 << 63)), (1 << 63) - 1)
 
 
 def identity_of(found: os.stat_result) -> bytes:
-    """SHA-256 of size, mtime, ctime (ns), device and inode, for nodes of the first release: they go on
-    with a file that has the one they know. It changes with more than the content, so that newer ones go
-    by size and time, see :func:`~novacron.dwcp.amst.transfers.store.version_of`."""
+    """Hash size, mtime, ctime, device and inode into the identity that old nodes resume by.
+
+    Only the first release uses it: it changes with more than the content. Newer nodes use
+    :func:`~novacron.dwcp.amst.transfers.store.file_version`.
+    """
     times = (clamped_time(found.st_mtime_ns), clamped_time(found.st_ctime_ns))
     fields = (found.st_size, *times, found.st_dev, found.st_ino)
     return hashlib.sha256(b"novacron amst identity" + _IDENTITY.pack(*fields)).digest()
@@ -340,7 +331,7 @@ def _kind(mode: int) -> str:
         stat.S_IFSOCK: "a socket",
         stat.S_IFBLK: "a block device",
         stat.S_IFCHR: "a device",
-    }.get(stat.S_IFMT(mode), "no regular file")
+    }.get(stat.S_IFMT(mode), "not a regular file")
 
 
 def _invalid(path: str, why: str) -> SourceInvalidError:
@@ -353,14 +344,13 @@ def unreadable(path: str, exc: OSError) -> SourceReadError:
     return SourceReadError(
         f"cannot read {path!r}",
         why=exc.strerror or str(exc),
-        remedy="name what is there, and what the node's user may read",
+        remedy="check that the path exists and is readable by the node's user",
     )
 
 
 def _changed(path: str) -> SourceChangedError:
     return SourceChangedError(
         f"{path!r} changed while it was being sent",
-        why="its size, time or kind is not what it was when the transfer began",
-        remedy="send a snapshot, or stop what writes to it; or let the transfer begin again "
-        "(on_change: restart)",
+        why="its size, modification time or type has changed since the transfer began",
+        remedy="send a snapshot, stop writes to the file, or set on_change: restart",
     )

@@ -3,7 +3,7 @@ incoming one.
 
 ::
 
-    dwcp/outgoing/<id>.json             the request and how far it came
+    dwcp/outgoing/<id>.json             the request and its progress
     dwcp/incoming/<id>/transfer.json    what the receiver agreed to
     dwcp/incoming/<id>/entries          files opened and finished so far, a line each
     dwcp/incoming/<id>/<name>.journal   chunks of one file (:mod:`~novacron.dwcp.amst.transfers.journal`)
@@ -43,13 +43,13 @@ FORMAT: Final = 1
 UNFINISHED: Final = ("waiting", "connecting", "moving", "paused", "finishing")
 ENDED: Final = ("done", "failed", "cancelled")
 KEPT_ENDED: Final = 100
-"""Ended transfers that are still listed."""
+"""Ended transfers that remain listed."""
 _MAX_FILE_BYTES: Final = 32 << 20
-"""A record with as many paths as a transfer may have, each as long as it may be."""
+"""Fits a record with the maximum number of maximum-length paths."""
 
 
 class TransferRecord(Record):
-    """One end of a transfer. In its file, options and totals stand beside the other fields."""
+    """The stored state of one end of a transfer; options and totals are flattened on disk."""
 
     id: str
     peer: str
@@ -63,32 +63,31 @@ class TransferRecord(Record):
     started_at: float | None = None
     finished_at: float | None = None
     again: bool = False
-    """An equal request failed before; its part files may be of an older version of the source."""
+    """An identical request failed before; its partial files may be of an older source version."""
 
     # At the sender only.
     chunk_bytes: int = 0
     pulled: bool = False
-    """The receiver asked for the transfer, so the sources must lie in ``dwcp.amst.directories``."""
+    """The receiver requested the transfer, so sources must be in ``dwcp.amst.directories``."""
     confined: bool = False
-    """They must also if the caller at this node may not read elsewhere."""
+    """The same restriction applies because the local caller may not read elsewhere."""
     paused: bool = False
     destination: str = ""
 
     # At the receiver only.
     into: bool = False
     prefix: str | None = None
-    """Replaces the first part of each entry's path. Empty: the entries keep their paths, below the
-    destination. None: not decided yet."""
+    """Replaces the first component of entry paths; "" keeps them, None is undecided."""
     root: str = ""
     """A directory allowed for this transfer alone."""
 
     @property
     def same(self) -> tuple[object, ...]:
-        """Equal for requests that ask for the same thing."""
+        """A key that is equal for identical transfer requests."""
         return self.peer, self.options.paths, self.options.path, self.options.tenant, self.pulled
 
 
-# Each end writes the keys that it always has: the first release refuses a file with others.
+# Each end writes only its own keys: the first release rejects a file with others.
 _RECEIVER_ONLY: Final = {"into", "prefix", "root", "again"}
 _SENDER_ONLY: Final = {
     "chunk_bytes",
@@ -106,18 +105,18 @@ class OutgoingStore:
         self._directory = directory
 
     def load(self) -> list[TransferRecord]:
-        """The records, oldest first, after :meth:`prune`. Raises OSError."""
+        """Load and prune the outgoing transfer records, oldest first; raises OSError."""
         make_directory(self._directory)
         remove_leftovers(self._directory)
         files = sorted(path for path in self._directory.iterdir() if path.suffix == ".json")
         return self.prune(filter(None, (_read(path, path.stem, "chunk_bytes") for path in files)))
 
     def save(self, record: TransferRecord) -> None:
-        """Raises OSError: the record was not written, and the previous one stays."""
+        """Write an outgoing transfer's record atomically; raises OSError."""
         write_durably(self._directory / f"{record.id}.json", _document(record, _RECEIVER_ONLY))
 
     def prune(self, records: Iterable[TransferRecord]) -> list[TransferRecord]:
-        """Remove all ended *records* but the newest hundred; returns the rest, oldest first."""
+        """Delete all but the newest hundred ended *records*; return the rest, oldest first."""
         kept = sorted(records, key=lambda record: record.created_at)
         for record in [record for record in kept if record.finished_at is not None][:-KEPT_ENDED]:
             (self._directory / f"{record.id}.json").unlink(missing_ok=True)
@@ -130,7 +129,7 @@ class IncomingStore:
         self._directory = directory
 
     def load(self) -> list[TransferRecord]:
-        """The records. A directory without a readable one is left alone. Raises OSError."""
+        """Load the incoming transfer records, skipping unreadable ones; raises OSError."""
         make_directory(self._directory)
         found = []
         for directory in sorted(self._directory.iterdir()):
@@ -140,7 +139,7 @@ class IncomingStore:
         return list(filter(None, found))
 
     def age(self, id: str) -> float:
-        """Seconds since the transfer's directory was last written to; 0 if there is none."""
+        """Return the seconds since a transfer's state was last written; 0 if it is missing."""
         directory = self._directory / id
         try:
             times = [directory.stat().st_mtime, *(e.stat().st_mtime for e in os.scandir(directory))]
@@ -152,7 +151,7 @@ class IncomingStore:
         return self._directory / id
 
     def save(self, record: TransferRecord) -> None:
-        """Raises OSError: it could not be written."""
+        """Write an incoming transfer's record atomically; raises OSError."""
         directory = self._directory / record.id
         if not directory.is_dir():
             make_directory(directory)
@@ -160,7 +159,7 @@ class IncomingStore:
         write_durably(directory / "transfer.json", _document(record, _SENDER_ONLY))
 
     def remove(self, id: str) -> None:
-        """Raises OSError: something of it is left."""
+        """Delete an incoming transfer's state directory; raises OSError."""
         directory = self._directory / id
         if directory.is_dir():
             shutil.rmtree(directory)
@@ -171,14 +170,12 @@ class IncomingStore:
 
 
 def version_of(size: int, mtime_ns: int) -> bytes:
-    """32 bytes that change with the content of a file, and only then. A new mode, owner, name or link
-    changes the ctime, and a reboot may change the device number: neither is a reason to send it again."""
+    """Hash a file's size and mtime into a 32-byte version, ignoring ctime and device changes."""
     return hashlib.sha256(f"novacron file version {size} {mtime_ns}".encode()).digest()
 
 
 class Ledger(Descriptor):
-    """The log of an incoming transfer's files: which have a part file, and which are finished. A torn
-    line is ignored, so its file is sent again. Thread-safe."""
+    """A thread-safe log of an incoming transfer's files; a torn line causes a resend."""
 
     def __init__(self, directory: Path) -> None:
         """Read the ledger in the transfer's *directory*. Raises OSError."""
@@ -186,11 +183,11 @@ class Ledger(Descriptor):
         self._path = directory / "entries"
         self._lock = threading.Lock()
         self.opened: dict[str, str] = {}
-        """The version (hex) of each file that has a part file, by path."""
+        """The version (hex) of each file that has a partial file, by path."""
         self._finished: set[bytes] = set()
-        """Digest of the path and half of the version, for each file committed or about to be."""
+        """Path digest plus half the version of each file that is committed, or about to be."""
         self._made: set[bytes] = set()
-        """Digests of the paths of directories."""
+        """Path digests of the created directories."""
         with contextlib.suppress(FileNotFoundError):
             data = self._path.read_bytes()
             *lines, torn = data.split(b"\n")
@@ -198,18 +195,16 @@ class Ledger(Descriptor):
                 try:
                     self._apply(*map(str, json.loads(line)))
                 except (ValueError, TypeError):
-                    logger.warning("a damaged line was skipped in %s", self._path)
+                    logger.warning("skipped a corrupt line in %s", self._path)
             if torn:
                 os.truncate(self._path, len(data) - len(torn))
 
     def note_open(self, files: list[tuple[str, bytes]]) -> None:
-        """Record paths and versions of new part files. Not durable: at worst a power cut leaves a part
-        file that nobody removes."""
+        """Record new partial files, without syncing: a power cut at worst orphans one."""
         self._append("open", files)
 
     def note_finished(self, files: list[tuple[str, bytes]]) -> None:
-        """Durable. Call it before the commit: a file that has its name and is not in the ledger would
-        be in its own way when the transfer resumes."""
+        """Durably record files before their commit, so a resumed transfer may overwrite them."""
         self._append("done", files)
         os.fdatasync(self.descriptor)
 
@@ -218,7 +213,7 @@ class Ledger(Descriptor):
         self._append("made", [(path, b"")])
 
     def note_gone(self, paths: list[str]) -> None:
-        """Record that *paths* have no part files any more."""
+        """Record that *paths* no longer have partial files."""
         self._append("gone", [(path, b"") for path in paths])
 
     def has_made(self, path: str) -> bool:
@@ -251,8 +246,7 @@ class Ledger(Descriptor):
 
 
 def journal_path(directory: Path, path: str) -> Path:
-    """Where the journal of the entry *path* lies. Named after the path, not its place in the list:
-    files that come and go between two attempts must not make all others begin anew."""
+    """Return the journal path of an entry, keyed by its path so it survives list changes."""
     return directory / f"{_digest(path).hex()}.journal"
 
 
@@ -269,14 +263,14 @@ def _digest(path: str) -> bytes:
 
 @contextmanager
 def saving_state(directory: Path) -> Iterator[None]:
-    """Turn an OSError about the state in *directory* into the error that an operator reads."""
+    """Convert an OSError from writing transfer state in *directory* to TargetWriteError."""
     try:
         yield
     except OSError as exc:
         raise TargetWriteError(
             f"cannot save the state of the transfer in {directory}",
             why=exc.strerror or str(exc),
-            remedy="free space there",
+            remedy="free disk space in the data directory",
             key="system.data_dir",
         ) from exc
 
@@ -289,27 +283,25 @@ def _document(record: TransferRecord, without: set[str]) -> bytes:
 
 
 def _read(path: Path, id: str, required: str) -> TransferRecord | None:
-    """None if there is no file. A damaged one is also logged, and set aside under another name."""
+    """Load a transfer record, or return None; a corrupt file is logged and renamed."""
     try:
         with path.open("rb") as file:
             fields = json.loads(file.read(_MAX_FILE_BYTES + 1))
         if fields["format"] != FORMAT or required not in fields:
-            raise ValueError("another version wrote it")
+            raise ValueError("unsupported record format")
         if fields["id"] != id:
-            raise ValueError("it is another transfer's")
+            raise ValueError("the record belongs to another transfer")
         options, totals = TransferOptions._read(fields), Totals._read(fields)
         record = TransferRecord._read(fields | {"options": options, "totals": totals})
         for part in (record, options, totals):
             for name, value in part._asdict().items():
                 if not _is_valid(name, type(part).__annotations__[name], value):
-                    raise ValueError(f"{name} cannot be {value!r}")
+                    raise ValueError(f"invalid {name}: {value!r}")
         CodingReport.of_json(totals.coding)
     except FileNotFoundError:
         return None
     except (OSError, ValueError, TypeError, KeyError, AttributeError, RecursionError) as exc:
-        logger.warning(
-            "a transfer is forgotten, since its record cannot be read: %s: %s", path, exc
-        )
+        logger.warning("ignoring unreadable transfer record %s: %s", path, exc)
         with contextlib.suppress(OSError):
             path.rename(path.with_name(f"{path.name}.unreadable"))
         return None

@@ -1,17 +1,16 @@
-"""Files that are being received: written under a temporary name, and named when they are whole.
+"""Partial files: incoming files are written under a temporary name and renamed when complete.
 
-A :class:`PartFile` is ``.<name>.<transfer>.novacron-part`` beside its destination, mode 0600. It is
-as long as the object from the beginning, and empty: what was not written reads as zero and takes no
-room, so holes stay holes. What a crash leaves at each point:
+A :class:`PartFile` is ``.<name>.<transfer>.novacron-part`` beside its destination, mode 0600. It
+starts sparse at its full size, so holes are preserved. What a crash leaves at each point:
 
 ===========================  ==================================================================
-while it comes in            the part file, and the journal of what in it is durable
-before the name is given     the same, all of it durable; finishing again does no harm
-overwriting, after rename    the finished file; the part file is gone
-else, after the link         the finished file under both names; finishing again removes the one
+while receiving              the partial file, and the journal of its durable chunks
+before the rename            the same, all durable; committing again is safe
+overwriting, after rename    the finished file
+otherwise, after the link    the finished file under both names; committing again fixes that
 ===========================  ==================================================================
 
-At no point is there anything but the old content or the whole new one under the destination's name.
+The destination name always holds either the old content or the complete new content.
 
 Everything here blocks on the disk: call it in a worker thread. OSErrors come out as
 :class:`~novacron.dwcp.errors.TargetWriteError`.
@@ -38,36 +37,34 @@ from novacron.dwcp.errors import NoSpaceError, PathDeniedError, TargetExistsErro
 from novacron.record import Record
 
 _ID_DIGITS: Final = 8
-"""Digits of the transfer's id in a part file's name."""
+"""Digits of the transfer id in a partial file's name."""
 _ZEROS: Final = bytes(1 << 20)
-# What file systems without hard links answer.
+# Errors from file systems without hard links.
 _NO_LINKS: Final = frozenset({errno.EPERM, errno.EOPNOTSUPP, errno.ENOSYS, errno.EMLINK})
 _DIRECTORY: Final = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 _REMEDIES: Final = {
-    errno.ENOSPC: "free space on its file system",
-    errno.EDQUOT: "free space, or raise the quota of the user the node runs as",
-    errno.EACCES: "let the user the node runs as write there",
-    errno.EROFS: "choose a file system that can be written",
-    errno.EFBIG: "choose a file system that takes files of this size, or raise the limit on file "
-    "sizes of the node's process",
+    errno.ENOSPC: "free space on the destination file system",
+    errno.EDQUOT: "free disk space, or raise the quota of the node's user",
+    errno.EACCES: "give the node's user write permission on the destination",
+    errno.EROFS: "choose a writable file system",
+    errno.EFBIG: "choose a file system that supports files of this size, or raise the node's file size limit",
 }
 
 
 def part_name(name: str, transfer: bytes) -> str:
-    """The temporary name of *name* in a transfer with this id; never longer than a name may be."""
+    """Return the partial file name for *name* in a transfer, shortened to fit NAME_MAX."""
     end = f".{transfer.hex()[:_ID_DIGITS]}{PART_SUFFIX}"
     room = MAX_NAME_BYTES - 1 - len(end)
     encoded = name.encode()
     if len(encoded) > room:
-        # Two long names of one transfer may begin alike.
+        # Long names may share a prefix.
         mark = "~" + hashlib.sha256(encoded).hexdigest()[:_ID_DIGITS]
         name = encoded[: room - len(mark)].decode(errors="ignore") + mark
     return f".{name}{end}"
 
 
 class PartFile(Descriptor):
-    """The part file for the destination *place*, which stays the caller's. Close it only when nothing
-    writes to its descriptor any more; the file stays."""
+    """The partial file of destination *place*; close it only after all writes have ended."""
 
     def __init__(self, place: Place, transfer: bytes, size: int, flags: int) -> None:
         super().__init__(-1)
@@ -82,7 +79,7 @@ class PartFile(Descriptor):
                 self.descriptor = os.open(self._part, flags, 0o600, dir_fd=place.descriptor)
                 os.ftruncate(self.descriptor, size)
                 if flags & os.O_CREAT:
-                    # Otherwise a power cut could leave a journal whose part file has no name.
+                    # Otherwise a power cut could leave a journal without its partial file.
                     os.fsync(place.descriptor)
         except BaseException:
             self.close()
@@ -91,14 +88,13 @@ class PartFile(Descriptor):
     def checkpoint(
         self, journal: Journal, bits: bytes, leaves: Callable[[int, int], array[int]]
     ) -> int:
-        """Sync the file, then :meth:`Journal.append`. *bits* must have been read before this call."""
+        """Sync the file, then append *bits*, read before this call, to the journal."""
         self._sync(os.fdatasync)
         with _writing(str(journal.path)):
             return journal.append(bits, leaves)
 
     def clear(self, chunks: Iterable[runs.Run], chunk_bytes: int) -> None:
-        """Zero *chunks* before they are received again: they may hold data of the last attempt, and
-        the link does not write blocks of zeros."""
+        """Zero *chunks* of stale data before a resend, since the link skips all-zero blocks."""
         with _writing(self.path):
             for first, count in chunks:
                 last = min(self.size, (first + count) * chunk_bytes)
@@ -107,7 +103,7 @@ class PartFile(Descriptor):
                         write_exactly(self.descriptor, memoryview(_ZEROS)[: end - at], at)
 
     def empty(self) -> None:
-        """Give back the room that it takes: all of it reads as zero."""
+        """Discard the partial file's data to free its space, keeping its size."""
         with _writing(self.path):
             os.ftruncate(self.descriptor, 0)
             os.ftruncate(self.descriptor, self.size)
@@ -117,33 +113,32 @@ class PartFile(Descriptor):
             write_exactly(self.descriptor, data, offset)
 
     def locate(self) -> str:
-        """The destination's path without symbolic links. Raises OSError: the directory is gone."""
+        """Return the destination's real path; raises OSError if its directory was removed."""
         directory = os.readlink(f"/proc/self/fd/{self._place.descriptor}")
         return f"{directory.rstrip('/')}/{self._place.name}"
 
     def open_old(self) -> Descriptor | None:
-        """Open the file that will be overwritten; None if there is no readable one."""
+        """Open the basis file (the one being overwritten), or return None if unreadable."""
         with contextlib.suppress(OSError):
             return open_regular(self._place.name, self._place.descriptor)
         return None
 
     def set_attributes(self, mode: int, mtime_ns: int) -> int:
-        """Give the whole file its mode and time; returns the time that it has now, since not every file
-        system keeps nanoseconds."""
+        """Set the file's mode and mtime; return the mtime as rounded by the file system."""
         with _writing(self.path):
             os.fchmod(self.descriptor, mode & 0o777)
             os.utime(self.descriptor, ns=(mtime_ns, mtime_ns))
             return os.fstat(self.descriptor).st_mtime_ns
 
     def finish(self, mode: int, mtime_ns: int, *, overwrite: bool) -> None:
-        """Give the whole file its mode, time and name, durably. After an error the part file stays.
+        """Durably set mode and mtime and rename the file into place; on error it stays partial.
 
         Raises:
-          TargetExistsError: the name is taken, and may not or cannot be overwritten.
-          TargetWriteError: if the sync failed, the part file cannot be trusted.
+          TargetExistsError: the destination exists and cannot be overwritten.
+          TargetWriteError: a write failed; after a failed sync, the partial file is unreliable.
         """
         self.set_attributes(mode, mtime_ns)
-        # fsync and not fdatasync: mode and time have to be there as well.
+        # fsync rather than fdatasync: mode and mtime must be durable too.
         self._sync(os.fsync)
         directory, name = self._place.descriptor, self._place.name
         with _writing(self.path):
@@ -153,8 +148,7 @@ class PartFile(Descriptor):
             os.fsync(directory)
 
     def _link(self, directory: int, name: str) -> bool:
-        """Unlike a rename, this cannot replace a file that appeared meanwhile. False: the file system
-        has no hard links."""
+        """Move the file into place by hard link, never overwriting; False if links are unsupported."""
         try:
             os.link(
                 self._part, name, src_dir_fd=directory, dst_dir_fd=directory, follow_symlinks=False
@@ -168,13 +162,13 @@ class PartFile(Descriptor):
             if exc.errno not in _NO_LINKS:
                 raise
             return False
-        # Two changes, and nothing says that a power cut takes them in this order.
+        # Sync between link and unlink: a power cut could otherwise reorder them.
         os.fsync(directory)
         os.unlink(self._part, dir_fd=directory)
         return True
 
     def abandon(self) -> None:
-        """Remove the part file if it is still there, and close."""
+        """Delete and close the partial file."""
         with _writing(self.path), contextlib.suppress(FileNotFoundError):
             os.unlink(self._part, dir_fd=self._place.descriptor)
         self.close()
@@ -186,23 +180,21 @@ class PartFile(Descriptor):
     def _sync(self, sync: Callable[[int], None]) -> None:
         with _writing(self.path):
             if self._failed:
-                raise OSError(errno.EIO, "the disk failed to keep what was written before")
+                raise OSError(errno.EIO, "an earlier sync of this file failed")
             try:
                 sync(self.descriptor)
             except OSError:
-                # The kernel may have dropped the pages; a second sync would say that all is well.
+                # The kernel may have dropped the dirty pages, so a retry would falsely succeed.
                 self._failed = True
                 raise
 
 
 def create_part(place: Place, transfer: bytes, size: int, *, overwrite: bool) -> PartFile:
-    """An empty part file of *size* bytes for the destination *place*, which stays open.
-
-    One that the same transfer left there is replaced.
+    """Create an empty partial file of *size* bytes, replacing this transfer's earlier one.
 
     Raises:
-      TargetExistsError: the destination is there, and is not to be or cannot be overwritten.
-      TargetWriteError: it cannot be made.
+      TargetExistsError: the destination exists and cannot be overwritten.
+      TargetWriteError: the file cannot be created.
     """
     check_name(place, overwrite=overwrite)
     remove_part(place, transfer)
@@ -210,8 +202,7 @@ def create_part(place: Place, transfer: bytes, size: int, *, overwrite: bool) ->
 
 
 def open_part(place: Place, transfer: bytes, size: int) -> PartFile | None:
-    """The part file that an interrupted transfer left; None if it is not there, or not as this
-    node made it. *place* stays open. :meth:`PartFile.clear` comes next."""
+    """Reopen an interrupted transfer's partial file; None if missing or not this node's."""
     found = _look(place, part_name(place.name, transfer))
     if found is None or not stat.S_ISREG(found.st_mode) or found.st_uid != os.geteuid():
         return None
@@ -219,13 +210,13 @@ def open_part(place: Place, transfer: bytes, size: int) -> PartFile | None:
 
 
 def remove_part(place: Place, transfer: bytes) -> None:
-    """Remove the transfer's part file for *place*, if there is one."""
+    """Remove the transfer's partial file for *place*, if any."""
     with _writing(place.path), contextlib.suppress(FileNotFoundError):
         os.unlink(part_name(place.name, transfer), dir_fd=place.descriptor)
 
 
 def found_at(place: Place) -> tuple[int, int] | None:
-    """Size and time (ns) of the file at the destination; None: there is none."""
+    """Return the size and mtime (ns) of the destination file, or None if there is none."""
     found = _look(place)
     if found is None or not stat.S_ISREG(found.st_mode):
         return None
@@ -233,7 +224,7 @@ def found_at(place: Place) -> tuple[int, int] | None:
 
 
 def keep_file(place: Place, mode: int, is_ours: Callable[[int], bool]) -> bool:
-    """Keep the file at *place* and set its mode, if *is_ours* allows; returns whether that worked."""
+    """Reuse the existing file and set its mode if *is_ours* allows; return whether it worked."""
     with contextlib.suppress(OSError), open_regular(place.name, place.descriptor) as file:
         if is_ours(file.descriptor):
             os.fchmod(file.descriptor, mode & 0o777)
@@ -242,7 +233,7 @@ def keep_file(place: Place, mode: int, is_ours: Callable[[int], bool]) -> bool:
 
 
 def is_directory(place: Place) -> bool:
-    """Whether the destination is a directory already, so that files go into it."""
+    """Return whether the destination is an existing directory."""
     if not place.name:
         return True
     found = _look(place)
@@ -250,42 +241,41 @@ def is_directory(place: Place) -> bool:
 
 
 class Reserve(Record):
-    """The bytes that transfers leave free in the file system of the data directory: a node whose disk
-    is full can record nothing, and does not boot again."""
+    """Free bytes that transfers leave on the data directory's disk, so the node can still boot."""
 
     data: Path
     size: int
 
     def room_at(self, descriptor: int) -> tuple[int, int]:
-        """Free and reserved bytes in the file system of *descriptor*. Raises OSError."""
+        """Return the free and reserved bytes on *descriptor*'s file system; raises OSError."""
         found = os.fstatvfs(descriptor)
         shared = os.fstat(descriptor).st_dev == os.stat(self.data).st_dev
         return found.f_bavail * found.f_frsize, self.size if shared else 0
 
     def check(self, place: Place, needed_bytes: int) -> None:
-        """Raises NoSpaceError: *needed_bytes* do not fit beside the reserve."""
+        """Raise NoSpaceError unless *needed_bytes* fit in addition to the reserve."""
         with _writing(place.path):
             free, kept = self.room_at(place.descriptor)
         if free < needed_bytes + kept:
-            raise no_room(place.path, f"{needed_bytes} bytes are to come", free, kept)
+            raise no_room(place.path, f"{needed_bytes} bytes are needed", free, kept)
 
 
 def no_room(path: str, coming: str, free: int, kept: int) -> NoSpaceError:
     return NoSpaceError(
-        f"no room for {path}",
-        why=f"{coming}, and its file system has {free} free"
-        + (f"; the node keeps {kept} for itself" if kept else ""),
-        remedy="free space there, or choose another destination",
+        f"not enough disk space for {path}",
+        why=f"{coming}, and the file system has {free} bytes free"
+        + (f"; {kept} bytes are reserved for the node" if kept else ""),
+        remedy="free disk space, or choose another destination",
         key="resources.min_free_disk_bytes" if kept else "",
     )
 
 
 def check_name(place: Place, *, overwrite: bool) -> None:
-    """Check that a file may get the name of *place*.
+    """Check that a file may be written at *place*.
 
     Raises:
-      TargetExistsError: a file is there, and is not to be overwritten.
-      PathDeniedError: what is there is no regular file.
+      TargetExistsError: a directory is there, or a file that may not be overwritten.
+      PathDeniedError: a symbolic link or special file is there.
     """
     found, path = _look(place), place.path
     if found is None:
@@ -293,20 +283,20 @@ def check_name(place: Place, *, overwrite: bool) -> None:
     if stat.S_ISDIR(found.st_mode):
         raise TargetExistsError(
             f"cannot write {path}",
-            why="it is a directory",
-            remedy="name a file, or end the path in a slash to put things into the directory",
+            why="the destination is a directory",
+            remedy="name a file, or add a trailing slash to copy into the directory",
         )
     if not stat.S_ISREG(found.st_mode):
         raise PathDeniedError(
             f"cannot write {path}",
-            why="it is a symbolic link, a device, a pipe or a socket",
-            remedy="choose another name, or remove it",
+            why="the destination is a symbolic link, device, pipe or socket",
+            remedy="choose another name, or remove the destination",
         )
     if not overwrite:
         raise TargetExistsError(
             f"cannot write {path}",
-            why="it is there already",
-            remedy="choose another name, or allow it to be overwritten (--overwrite)",
+            why="the file already exists",
+            remedy="choose another name, or use --overwrite",
         )
 
 
@@ -314,25 +304,20 @@ def check_name(place: Place, *, overwrite: bool) -> None:
 
 
 def create_directory(place: Place) -> None:
-    """Make the directory of a transfer; one that is there already is used.
-
-    Raises:
-      TargetExistsError: something else is there.
-    """
+    """Create a destination directory if needed; raise TargetExistsError if a file is there."""
     with _writing(place.path):
         make_directory(place.descriptor, place.name)
         found = _look(place)
         if found is None or not stat.S_ISDIR(found.st_mode):
             raise TargetExistsError(
-                f"cannot make the directory {place.path}",
-                why="something else is there",
-                remedy="choose another name, or remove it",
+                f"cannot create directory {place.path}",
+                why="the path exists and is not a directory",
+                remedy="choose another name, or remove the existing file",
             )
 
 
 def finish_directory(place: Place, mode: int, mtime_ns: int) -> None:
-    """Give a directory its mode and time, after everything in it was finished. The set-group-ID bit that
-    it has from the one above stays: what is shared below that is to stay shared."""
+    """Set a completed directory's mode and mtime, keeping an inherited setgid bit."""
     with _writing(place.path):
         descriptor = os.open(place.name, _DIRECTORY, dir_fd=place.descriptor)
         with Descriptor(descriptor):
@@ -342,7 +327,7 @@ def finish_directory(place: Place, mode: int, mtime_ns: int) -> None:
             os.fsync(descriptor)
 
 
-# --- Underneath -------------------------------------------------------------------------------
+# --- Internals --------------------------------------------------------------------------------
 
 
 @contextmanager
@@ -358,7 +343,7 @@ def _writing(path: str) -> Iterator[None]:
 
 
 def _look(place: Place, name: str = "") -> os.stat_result | None:
-    """The status of *place*, or of its neighbour *name*; None if it does not exist."""
+    """Stat *place*, or its sibling *name*; return None if it does not exist."""
     with _writing(place.path), contextlib.suppress(FileNotFoundError):
         return os.stat(name or place.name, dir_fd=place.descriptor, follow_symlinks=False)
     return None

@@ -30,7 +30,7 @@ TRANSFERS: Final = Counter(
 )
 
 MAX_ERRORS: Final = 20
-"""Failed or skipped files that a view lists."""
+"""Failed or skipped files listed in a transfer's status."""
 
 
 class Transfer(ABC):
@@ -78,25 +78,21 @@ class Transfer(ABC):
 
     @property
     def seconds_left(self) -> float:
-        """Until the deadline; infinite if there is none."""
+        """Seconds until the deadline; infinite if there is none."""
         return (self.options.deadline_at or math.inf) - time.time()
 
     async def wait(self) -> None:
-        """Return when the transfer is done. Raises :attr:`error` if it ends otherwise."""
+        """Wait for the transfer to end; raise :attr:`error` unless it succeeded."""
         await self.over.wait()
         if self.error is not None:
             raise self.error
 
     @abstractmethod
     async def control(self, action: str, limit_bps: int = 0) -> None:
-        """``pause``, ``resume``, ``cancel``, or ``limit`` to *limit_bps*. Harmless when repeated.
-
-        Raises:
-          NovaCronError: the sender is another node, and does not answer.
-        """
+        """Pause, resume, cancel or rate-limit the transfer; raise if the sender is unreachable."""
 
     def view(self) -> dict[str, Any]:
-        """The answer ``Transfer`` of the API, which describes the fields."""
+        """Return the transfer's status in the form of the API's ``Transfer`` model."""
         record, options = self.record, self.options
         rate, wire_rate, eta = self.counters.rates() if self.state == "moving" else (0.0, 0.0, None)
         return {
@@ -128,7 +124,7 @@ class Transfer(ABC):
         }
 
     def change(self, state: str, why: str = "", remedy: str = "") -> None:
-        """Enter *state*, unless the transfer has ended."""
+        """Set the transfer's state, unless it has ended."""
         if self.ended:
             return
         if self.record.started_at is None and state in ("moving", "finishing"):
@@ -138,7 +134,7 @@ class Transfer(ABC):
         self.notify()
 
     def end(self, state: str, error: NovaCronError | None = None) -> None:
-        """Enter the final *state*, unless the transfer has ended."""
+        """End the transfer in the final *state*, unless it has already ended."""
         if self.ended:
             return
         self.leave_link()
@@ -157,12 +153,12 @@ class Transfer(ABC):
         if state == "failed":
             self.log_event(logging.WARNING, f"failed: {error}", bytes=moved)
         else:
-            self.log_event(logging.INFO, "was cancelled" if error else "is done", bytes=moved)
+            self.log_event(logging.INFO, "cancelled" if error else "completed", bytes=moved)
         self.over.set()
 
     def log_event(self, level: int, event: str, **facts: object) -> None:
         facts |= {"transfer": self.record.id, "peer": self.peer, "path": self.destination}
-        logger.log(level, "a transfer %s", event, extra=facts)
+        logger.log(level, "transfer %s", event, extra=facts)
 
     def use_link(self, link: Link) -> None:
         self.link = link
@@ -186,7 +182,7 @@ class Transfer(ABC):
         await self.save()
 
     async def save_cancellation(self) -> None:
-        """Before anyone learns of it: a transfer that was reported as cancelled must not resume after a crash."""
+        """Persist a cancellation before it is reported, so that a crash cannot undo it."""
         self._cancelled_at = time.time()
         await self.save()
 
@@ -212,7 +208,7 @@ class Transfer(ABC):
                 try:
                     await trio.to_thread.run_sync(self.store.save, record)
                 except OSError as exc:
-                    # The transfer goes on; only a restart of the node would miss its progress.
+                    # The transfer continues; only a node restart would lose progress.
                     self.log.warning("cannot save the state of a transfer: %s", exc.strerror)
 
 
@@ -221,5 +217,5 @@ def _reason(error: NovaCronError) -> str:
 
 
 def remedy_of(error: NovaCronError) -> str:
-    """The remedy with its configuration key, for which a view has no field."""
+    """Return an error's remedy with its configuration key appended."""
     return f"{error.remedy} [{error.key}]".lstrip() if error.key else error.remedy

@@ -1,7 +1,7 @@
 """The transfer service of a node: starts transfers, restores them after a restart, and cleans up.
 
-Callers need not care about interruptions. A transfer whose link or peer went away waits, and resumes
-from what the receiver has; it fails after ``dwcp.amst.retry_for``, or if a retry cannot help.
+A transfer that loses its link or peer waits, then resumes from what the receiver has. It fails
+after ``dwcp.amst.retry_for``, or on a permanent error.
 """
 
 from __future__ import annotations
@@ -32,9 +32,9 @@ _SAMPLE_SECONDS: Final = 0.5
 _CHECKPOINT_SECONDS: Final = 10.0
 _SWEEP_SECONDS: Final = 600.0
 _STOP_TIMEOUT: Final = 10.0
-"""Seconds to write the journals. Chunks that are not in them by then are only sent again."""
+"""Time allowed to write the journals; chunks left out are just sent again."""
 _MAX_PULL_BYTES: Final = MAX_BODY_BYTES - (16 << 10)
-"""Room for the paths in one request, which has other fields as well."""
+"""The space for paths in one request, leaving room for its other fields."""
 
 
 class Transfers:
@@ -47,7 +47,7 @@ class Transfers:
         self._stopped = trio.Event()
 
     async def send(self, node: str, options: TransferOptions, *, anywhere: bool) -> Transfer:
-        """Start sending to *node*. With *anywhere*, sources may lie outside ``dwcp.amst.directories``.
+        """Start sending to *node*; *anywhere* allows sources outside ``dwcp.amst.directories``.
 
         Raises:
           SourceInvalidError, SourceReadError, PathDeniedError: a path cannot be sent.
@@ -58,7 +58,7 @@ class Transfers:
         return await self.registry.launch(Outgoing, self.context, record)
 
     async def receive(self, node: str, options: TransferOptions, *, anywhere: bool) -> Transfer:
-        """Have *node* send. With *anywhere*, the destination may lie outside ``dwcp.amst.directories``.
+        """Start a pull from *node*; *anywhere* allows a path outside ``dwcp.amst.directories``.
 
         Raises:
           PathDeniedError: transfers may not write to the destination.
@@ -68,8 +68,8 @@ class Transfers:
         if size > _MAX_PULL_BYTES:
             raise SourceInvalidError(
                 f"cannot receive {len(options.paths)} paths at once",
-                why=f"they are {size} bytes long, and {_MAX_PULL_BYTES} are the most",
-                remedy="ask for the directory they are in, or for fewer at once",
+                why=f"the paths total {size} bytes, and the limit is {_MAX_PULL_BYTES}",
+                remedy="request fewer paths, or their parent directory",
             )
         record, root = await self._record(node, options), ""
         try:
@@ -86,14 +86,14 @@ class Transfers:
         return TransferRecord(secrets.token_hex(16), peer, time.time(), options)
 
     async def start(self, nursery: trio.Nursery) -> None:
-        """Resume the stored transfers, and serve requests. Raises OSError about the data directory."""
+        """Resume stored transfers and start serving requests; raises OSError."""
         context = self.context
         outgoing, incoming = await trio.to_thread.run_sync(self._load)
         await nursery.start(self._run)
         for record in incoming:
             transfer = (Pulled if record.options.paths else Incoming)(context, record)
             transfer.resumed = True
-            transfer.change("waiting", "the sender has not resumed it yet")
+            transfer.change("waiting", "waiting for the sender to resume")
             self.registry.add(transfer)
         for record in outgoing:
             self.registry.add(Outgoing(context, record))
@@ -122,7 +122,7 @@ class Transfers:
             self._stopped.set()
 
     async def stop(self) -> None:
-        """Store the progress and close all files, but not the links. Harmless when repeated."""
+        """Save progress and close all files, leaving the links open. Idempotent."""
         for method in self._handlers.methods():
             self.context.network.remove_handler(method)
         scope, self._scope = self._scope, None
@@ -132,7 +132,7 @@ class Transfers:
             async with trio.open_nursery() as nursery:
                 for incoming in self.registry.all(Incoming):
                     if incoming.link is not None:
-                        nursery.start_soon(incoming.suspend, "the node stops")
+                        nursery.start_soon(incoming.suspend, "the node is shutting down")
         scope.cancel()
         with trio.CancelScope(shield=True):
             await self._stopped.wait()
@@ -149,13 +149,13 @@ class Transfers:
                     await transfer.checkpoint()
 
     async def _sweep(self) -> None:
-        """Remove abandoned part files, and records past the last hundred."""
+        """Periodically remove abandoned partial files and old transfer records."""
         while True:
             for transfer in self.registry.all(Incoming):
                 try:
                     await transfer.expire()
                 except Exception as exc:
-                    contained(exc, f"removing what is left of transfer {transfer.record.id}")
+                    contained(exc, f"cleaning up transfer {transfer.record.id}")
             records = [transfer.record for transfer in self.registry.all(Outgoing)]
             if len(records) > KEPT_ENDED:
                 with contextlib.suppress(OSError):  # the next start removes them
@@ -164,7 +164,7 @@ class Transfers:
 
 
 def _existing_directory(path: str) -> str:
-    """The nearest directory above *path* that exists."""
+    """Return the nearest existing ancestor directory of *path*."""
     found = Path(path).parent
     while not found.is_dir():
         found = found.parent
