@@ -147,7 +147,7 @@ class Configuration(Component):
             )
 
     async def shutdown(self) -> None:
-        """Nothing is held."""
+        """Do nothing: the component holds no resources."""
 
     async def health_check(self, depth: HealthDepth) -> Health:
         """Report healthy; a deep check also notes files that changed since they were loaded."""
