@@ -1,4 +1,4 @@
-"""The section ``dwcp``: how data moves between nodes. Part of :mod:`novacron.config.schema`."""
+"""The ``dwcp`` configuration keys, for data transfer between nodes."""
 
 from typing import Literal
 
@@ -17,25 +17,23 @@ from novacron.config.section import (
 
 
 class AmstSettings(Section):
-    """The multi-stream transport that moves files and virtual machines between nodes."""
+    """The multi-stream transport for file transfers and VM migrations between nodes."""
 
     listen_address: str | None = Field(
         None,
-        description="Address the data listener binds. Unset: the one of network.listen_address.",
+        description="Address that the data listener binds to. Unset: network.listen_address.",
     )
-    port: Port = Field(
-        7403, description="TCP port other nodes open data streams to; 0 takes a free one."
-    )
+    port: Port = Field(7403, description="TCP port for incoming data streams; 0 picks a free port.")
     protocol: Literal["auto", "v3", "v1"] = Field(
         "auto",
-        description="auto: version 3 (many streams, C engine), or version 1 (one TLS stream) where a node cannot. v3: version 1 with nobody. v1: only version 1.",
+        description="auto: version 3 (multiple streams, C engine), falling back to version 1 (one TLS stream) if a node does not support it. v3: never fall back. v1: version 1 only.",
     )
     encryption: Literal["on", "off"] = Field(
         "on",
-        description="off sends files in the clear, still with checksums; VMs stay encrypted. Needs dwcp.mode datacenter, and the same on the other node.",
+        description="off sends files unencrypted, but still checksummed; VM data stays encrypted. Requires dwcp.mode datacenter and the same setting on the peer.",
     )
     rdma: Literal["auto", "off"] = Field(
-        "auto", description="auto: RDMA where both nodes have a device that works, TCP elsewhere."
+        "auto", description="auto: RDMA if both nodes have a working device, otherwise TCP."
     )
     rdma_device: str | None = Field(
         None, max_length=64, description="RDMA device to use, such as mlx5_0. Unset: the first."
@@ -43,86 +41,86 @@ class AmstSettings(Section):
     directories: tuple[FilePath, ...] = Field(
         (),
         max_length=64,
-        description="Absolute directories that other nodes and operators may have read and written; relative paths are below the first. Empty: transfers in the data directory.",
+        description="Absolute directories that peers and operators may transfer files from and to; relative paths resolve against the first. Empty: transfers in the data directory.",
     )
-    streams_min: int = Field(1, ge=1, le=256, description="Fewest streams of one link.")
-    streams_max: int = Field(256, ge=1, le=256, description="Most streams of one link.")
+    streams_min: int = Field(1, ge=1, le=256, description="Minimum streams per link.")
+    streams_max: int = Field(256, ge=1, le=256, description="Maximum streams per link.")
     streams_start: int = Field(
         0,
         ge=0,
         le=256,
-        description="Streams a link starts with. 0: 1 on one host, 4 in a datacenter, else 8.",
+        description="Initial streams per link. 0: 1 on the same host, 4 in a datacenter, otherwise 8.",
     )
     chunk_bytes: Bytes = Field(
         1024 * 1024,
         ge=65536,
         le=4 * 1024**2,
         multiple_of=4096,
-        description="Unit that is checksummed, sent on one stream and resumed, in bytes.",
+        description="Chunk size in bytes: the unit of checksumming, stream assignment and resuming.",
     )
     window_bytes: Bytes = Field(
         64 * 1024**2,
         ge=4 * 1024**2,
         le=4 * 1024**3,
-        description="Memory for received payload of one link, in bytes. Bounds its rate: this much for each round trip.",
+        description="Receive buffer per link, in bytes. Limits the link's rate to this much per round trip.",
     )
     threads: int = Field(
-        0, ge=0, le=16, description="Threads that move payload. 0: one for each CPU, at most 4."
+        0, ge=0, le=16, description="Data transfer threads. 0: one per CPU, at most 4."
     )
     limit_bps: Rate = Field(
         0,
-        description="Bytes a second this node sends in all transfers together. 0: no limit.",
+        description="Total send rate limit of all transfers on this node, in bytes per second. 0: no limit.",
         json_schema_extra=RELOADABLE,
     )
     link_timeout: Seconds = Field(
-        30.0, description="Seconds without any stream to a node after which its link has failed."
+        30.0, description="Seconds without any stream to a peer before its link fails."
     )
     retry_for: Seconds = Field(
-        3600.0, description="Seconds an interrupted transfer keeps trying before it has failed."
+        3600.0, description="Seconds to keep retrying an interrupted transfer before it fails."
     )
     keep_partial: Seconds = Field(
-        604800.0, description="Seconds that partial files of ended transfers are kept."
+        604800.0, description="Seconds to keep the partial files of ended transfers."
     )
     max_transfers: int = Field(
-        64, ge=1, le=4096, description="Transfers at once; past it they wait."
+        64, ge=1, le=4096, description="Maximum concurrent transfers; more are queued."
     )
-    max_links: int = Field(64, ge=1, le=4096, description="Nodes with a data link at once.")
+    max_links: int = Field(64, ge=1, le=4096, description="Maximum peers with an open data link.")
     congestion: str = Field(
         "auto",
         pattern=r"^[a-z0-9_-]{1,15}$",
-        json_schema_extra={"accepted": "auto, or the name of one the kernel offers, such as bbr"},
-        description="TCP congestion control of data streams. auto: by the path, cubic on the same host and in the datacenter (dctcp there with dwcp.acp.dctcp), else bbr; cubic where this process may not use that.",
+        json_schema_extra={"accepted": "auto, or an algorithm that the kernel offers, such as bbr"},
+        description="TCP congestion control for data streams. auto: cubic on the same host and in the datacenter (or dctcp, with dwcp.acp.dctcp), otherwise bbr; falls back to cubic if this process may not use the algorithm.",
     )
 
 
 class HdeSettings(Section):
-    """The encoding of what is moved: codecs, and differences to what the receiver has."""
+    """The encoding of transferred data: compression, delta encoding and deduplication."""
 
     codec: Literal["auto", "off", "lz4", "zstd"] = Field(
         "auto",
-        description="auto: for each chunk the codec that gets it over soonest, or none. off: as it is; the size of what is sent then tells nothing about its content. lz4, zstd: always that one, where it makes a chunk smaller.",
+        description="auto: for each chunk, the codec that transfers it fastest, or none. off: no compression, so transfer size reveals nothing about the content. lz4, zstd: always that codec, if it shrinks the chunk.",
     )
-    level: int = Field(3, ge=-7, le=19, description="Level of zstd, where dwcp.hde.codec is zstd.")
-    level_max: int = Field(9, ge=-7, le=19, description="Highest level of zstd that auto may take.")
+    level: int = Field(3, ge=-7, le=19, description="zstd level, if dwcp.hde.codec is zstd.")
+    level_max: int = Field(9, ge=-7, le=19, description="Highest zstd level that auto may use.")
     cpu: float = Field(
         0.0,
         ge=0.0,
         le=64.0,
-        description="CPU cores that encoding may use on this node; past it chunks are sent as they are. 0: as many as there are dwcp.amst.threads.",
+        description="CPU cores that encoding may use on this node; beyond that, chunks are sent uncompressed. 0: the same as dwcp.amst.threads.",
     )
     dedup: Literal["auto", "always", "never"] = Field(
         "auto",
-        description="Whether a receiver looks for what it holds in other files before a file is moved. auto: with nodes of other hosts, and before files are overwritten. always: with all. never: not at all, and received files are not indexed.",
+        description="Whether a receiver deduplicates incoming files against its other files. auto: for peers on other hosts, and before overwriting files. always: for all peers. never: disabled, and received files are not indexed.",
     )
     dedup_min_bytes: Bytes = Field(
         4 * 1024**2,
         ge=256 * 1024,
-        description="Smaller files are neither indexed nor looked for, in bytes.",
+        description="Minimum file size for indexing and deduplication, in bytes.",
     )
     index_max_bytes: Bytes = Field(
         256 * 1024**2,
         ge=1024**2,
-        description="Disk space of the index of received blocks, in bytes; files that were of no use for longest are forgotten. 1 MiB is for about 1 GiB of files.",
+        description="Disk space for the index of received blocks, in bytes; the least recently used files are evicted. 1 MiB indexes about 1 GiB of files.",
     )
     tenant: str = Field(
         "default",
@@ -130,42 +128,41 @@ class HdeSettings(Section):
         max_length=64,
         pattern=r"^[A-Za-z0-9._-]+$",
         json_schema_extra={"accepted": "letters, digits, dots, dashes and underscores"},
-        description="Tenant of transfers that name none, and of files without a mark of another one. What one tenant has is never made use of for another.",
+        description="Default tenant for transfers and for files not marked with another. One tenant's data is never reused for another.",
     )
     dictionary: FilePath | None = Field(
         None,
         max_length=4096,
-        description="File of a dictionary for messages that novacron hde train made; used with nodes that have the same one. Unset: the one that comes with the package.",
+        description="Compression dictionary for messages, created by novacron hde train; used with peers that have the same one. Unset: the bundled dictionary.",
     )
     keep_messages: bool = Field(
         False,
-        description="Keep up to 1024 messages about transfers, with the names of files in them, in dwcp/messages in the data directory, for novacron hde train --from-traffic.",
+        description="Save up to 1024 transfer messages, including file names, under dwcp/messages in the data directory, for novacron hde train --from-traffic.",
     )
 
 
 class DetectionSettings(Section):
-    """How paths to other nodes are measured, and the network mode is found."""
+    """Measurement of the paths to peers, and detection of the network mode."""
 
     interval: Seconds = Field(
         1.0, ge=0.1, le=60, description="Seconds between two samples of each path."
     )
     samples: int = Field(
-        10, ge=5, le=100, description="Round trips that a path is judged by, the newest."
+        10, ge=5, le=100, description="Number of recent round trips used to rate a path."
     )
     hysteresis: float = Field(
         0.1,
         ge=0,
         le=0.5,
-        description="How much better than the present mode another has to score to replace it; scores go from 0 to 1.",
+        description="Margin by which another mode must outscore the current one to replace it; scores range from 0 to 1.",
     )
     cool_down: Seconds = Field(
-        30.0, ge=1, le=3600, description="Seconds a mode stays at least, once there is one."
+        30.0, ge=1, le=3600, description="Minimum seconds between mode changes."
     )
 
 
 class AcpWeights(Section):
-    """What the classes of traffic on one link get beside each other. Control has no weight: it comes
-    first."""
+    """Bandwidth weights of the traffic classes on a link. Control traffic always goes first."""
 
     state: int = Field(
         16, ge=1, le=1000, description="Weight of state synchronisation and urgent transfers."
@@ -177,63 +174,60 @@ class AcpWeights(Section):
 
 
 class AcpSettings(Section):
-    """Adaptive congestion prevention: what kind each path is, and how to send on it so that queues do
-    not build."""
+    """Adaptive congestion prevention: classifies each path and paces traffic to avoid queueing."""
 
     dctcp: Literal["auto", "off"] = Field(
         "off",
-        description="auto: DCTCP to nodes within the datacenter, where both agree on ECN. Only where the switches between them mark: no node can find that out.",
+        description="auto: use DCTCP within the datacenter if both nodes negotiate ECN. Enable it only if the switches mark ECN, which nodes cannot detect.",
     )
     queue: Literal["on", "off"] = Field(
         "on",
-        description="on: pace each link so that it builds no queue on its path. off: leave that to TCP congestion control.",
+        description="on: pace each link to avoid queueing on its path. off: rely on TCP congestion control.",
     )
     fairness: Literal["transfer", "flow", "greedy"] = Field(
         "transfer",
-        description="What a link is beside flows that fill the queue whatever it does. transfer: one flow, however many streams it has. flow: as many as it has streams. greedy: it never yields to delay.",
+        description="How a link competes with flows that keep the queue full. transfer: as one flow, regardless of its streams. flow: as one flow per stream. greedy: never backs off on delay.",
     )
     weights: AcpWeights = AcpWeights.model_construct()
 
 
 class AssSettings(Section):
-    """Adaptive state synchronisation: where the state lies that the nodes share."""
+    """Adaptive state synchronisation: where the cluster state is stored."""
 
     mode: Literal["auto", "gossip"] = Field(
         "auto",
-        description="auto: raft while a leader answers, else gossip. gossip, for a node far from the others: it is made no voter, and machines come to it and leave it by migration only.",
+        description="auto: raft while a leader is reachable, otherwise gossip. gossip, for a remote node: it never becomes a voter, and VMs reach or leave it only by migration.",
     )
     voters: int = Field(
         3,
         ge=1,
         le=5,
         json_schema_extra={"accepted": "1, 3 or 5"},
-        description="Most nodes that keep the state by an etcd of their own; half of them, rounded down, may be lost. 1: it stays on the node that has it.",
+        description="Maximum number of voters, which store the cluster state in their own etcd; half of them, rounded down, may fail. 1: the state stays on its current node.",
     )
     port: Port = Field(
-        7404, description="TCP port of this node's etcd for other voters; 0 takes a free one."
+        7404, description="TCP port of this node's etcd for other voters; 0 picks a free port."
     )
     founder: bool = Field(
         False,
-        description="Whether the state begins on this node. The node that holds the cluster's authority needs no word; where certificates come from outside, name one.",
+        description="Whether this node bootstraps the cluster state. Not needed on the node that holds the cluster CA; with external certificates, set it on one node.",
     )
     endpoints: tuple[str, ...] = Field(
         (),
         max_length=16,
-        description="http(s)://host:port of an etcd that runs already and is to keep the state; the same on all nodes. Empty: the nodes run their own.",
+        description="http(s)://host:port of an external etcd that stores the cluster state; must be the same on all nodes. Empty: the nodes run their own.",
     )
     ca_certificate: FilePath | None = Field(
         None,
-        description="PEM file of the authorities that may have issued the certificates of dwcp.ass.endpoints. Unset: those the operating system trusts.",
+        description="PEM file of the CAs that may issue the certificates of dwcp.ass.endpoints. Unset: the system's trust store.",
     )
     certificate: FilePath | None = Field(
         None, description="PEM file of a client certificate for dwcp.ass.endpoints."
     )
     private_key: FilePath | None = Field(
-        None, description="PEM file of the key of dwcp.ass.certificate, without a password."
+        None, description="PEM file of the unencrypted private key of dwcp.ass.certificate."
     )
-    user: str | None = Field(
-        None, min_length=1, description="User of etcd to log in as. Unset: none."
-    )
+    user: str | None = Field(None, min_length=1, description="etcd user to log in as. Unset: none.")
     password: str | None = Field(
         None,
         pattern=r"^(file:.+|env:.+|credential:.+)",
@@ -247,7 +241,7 @@ class DwcpSettings(Section):
 
     mode: Literal["auto", "datacenter", "internet", "hybrid"] = Field(
         "auto",
-        description="Network mode. auto measures it and uses the defaults; any other is forced, and names the profile whose values replace the defaults.",
+        description="Network mode. auto detects it and uses the defaults; any other value forces that mode and applies its profile over the defaults.",
     )
     amst: AmstSettings = AmstSettings.model_construct()
     hde: HdeSettings = HdeSettings.model_construct()

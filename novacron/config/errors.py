@@ -1,4 +1,4 @@
-"""Problems of a configuration: all at once, each with its place and its remedy."""
+"""Configuration errors, reported all at once, each with its location and remedy."""
 
 from __future__ import annotations
 
@@ -10,23 +10,23 @@ from novacron.record import Record
 
 
 class Problem(Record):
-    """One thing that is wrong."""
+    """One error in a configuration."""
 
     key: str
-    """Dotted; empty where the file as a whole is meant."""
+    """The dotted key; empty if the error concerns the whole file."""
     source: Source
     message: str
     """What is wrong, a clause without a full stop."""
     accepted: str = ""
     """What would be accepted instead."""
     nearest: str = ""
-    """The known name that looks most like the unknown one."""
+    """The known name that is closest to the unknown one."""
     excerpt: str = ""
     """The line of the file and a caret below the column."""
 
     def __str__(self) -> str:
         text = f"{self.source}: "
-        # A flag may have said which key it sets: `--set api.port`.
+        # The source may already name the key, as in `--set api.port`.
         if self.key and not text.endswith(f" {self.key}: "):
             text += f"{self.key}: "
         text += self.message
@@ -40,7 +40,7 @@ class Problem(Record):
 
 
 class ConfigInvalidError(ConfigError, InvalidError):
-    """The configuration cannot be used; :attr:`problems` lists everything that is wrong."""
+    """The configuration is invalid; :attr:`problems` lists all errors."""
 
     code = "config.invalid"
 
@@ -51,13 +51,12 @@ class ConfigInvalidError(ConfigError, InvalidError):
         super().__init__(
             "the configuration is invalid",
             why=str(first) if alone else f"{len(self.problems)} problems\n{self._listing()}",
-            remedy="correct it and try again; `novacron config check` validates without starting, "
-            "`novacron config explain KEY` says what a key takes",
+            remedy="correct the configuration and try again; `novacron config check` validates it without starting, `novacron config explain KEY` shows a key's accepted values",
             key=first.key if alone else "",
         )
 
     def _listing(self) -> str:
-        """A numbered line each, excerpts indented below."""
+        """Format the problems as a numbered list, with excerpts indented below."""
         return "\n".join(
             f"  {number}. {problem}".replace("\n", "\n     ")
             for number, problem in enumerate(self.problems, 1)
@@ -74,8 +73,8 @@ class ConfigUnreadableError(ConfigError, InvalidError):
 
 
 def nearest(word: str, known: Iterable[str]) -> str:
-    """The one of *known* that looks most like *word*, or an empty string."""
-    import difflib  # Only a mistake pays for it.
+    """Return the entry of *known* that is most similar to *word*, or ""."""
+    import difflib  # Imported only on errors.
 
     found = difflib.get_close_matches(word, list(known), n=1, cutoff=0.6)
     return found[0] if found else ""

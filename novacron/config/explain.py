@@ -19,13 +19,13 @@ HIDDEN = "(hidden)"
 
 
 class UnknownKeyError(ConfigError, NotFoundError):
-    """No key has this name."""
+    """The configuration key does not exist."""
 
     code = "config.unknown_key"
 
 
 class Explanation(Record):
-    """Everything about one key; values JSON-serialisable, hidden where they may be secret."""
+    """The description of one key. Values are JSON-serialisable, with possible secrets hidden."""
 
     key: str
     value: Any
@@ -36,15 +36,11 @@ class Explanation(Record):
     accepted: str
     reloadable: bool
     environment: str
-    """The variable that sets it, and the short one where there is one."""
+    """The variable that sets the key, and its short alias if it has one."""
 
 
 def find_key(name: str) -> tuple[Path, Key]:
-    """The key *name* means, and its path.
-
-    Raises:
-      UnknownKeyError: there is none; names the nearest.
-    """
+    """Return the path and definition of the key *name*, or raise UnknownKeyError."""
     path = tuple(name.split("."))
     key = keys.find(path)
     if key is not None:
@@ -52,27 +48,27 @@ def find_key(name: str) -> tuple[Path, Key]:
     if path in keys.sections() and name:
         inside = [k.name for k in keys.all_keys().values() if k.path[: len(path)] == path]
         raise UnknownKeyError(
-            f"{name} is a section, not a key", remedy="name one of its keys: " + ", ".join(inside)
+            f"{name} is a section, not a key", remedy="use one of its keys: " + ", ".join(inside)
         )
     guess = nearest(name, (key.name for key in keys.all_keys().values()))
     raise UnknownKeyError(
-        f"there is no configuration key {name}",
+        f"unknown configuration key {name}",
         remedy=f"did you mean {guess}?" if guess else "`novacron config show` lists all keys",
     )
 
 
 def safe(key: Key, value: Any) -> Any:
-    """*value* for other eyes: a reference says where a secret is, anything else there is hidden."""
+    """Return *value* for display, hiding it if *key* takes a secret reference and it is not one."""
     if key.reference and value is not None:
         text = str(value)
         known = text.startswith(("file:", "env:", "credential:", "pkcs11:"))
-        # RFC 7512 lets a PIN stand in the reference. Boot refuses that; until then it is not shown.
+        # RFC 7512 allows a PIN in the reference. Boot rejects that; until then, hide it.
         return value if known and "pin-value" not in text else HIDDEN
     return as_plain(value)
 
 
 def explain(loaded: LoadedConfiguration, name: str) -> Explanation:
-    """See :meth:`LoadedConfiguration.explain`."""
+    """Return the value, default, source and meaning of the configuration key *name*."""
     path, key = find_key(name)
     variable = keys.PREFIX + "__".join(part.upper() for part in path)
     short = [short for short, target in keys.SHORT_VARIABLES.items() if target == name]
@@ -89,22 +85,22 @@ def explain(loaded: LoadedConfiguration, name: str) -> Explanation:
 
 
 def differing_values(loaded: LoadedConfiguration, running: Mapping[str, Any]) -> dict[str, Any]:
-    """The values of *running*, a node's :meth:`~LoadedConfiguration.as_dict`, that are not those of
-    *loaded*; by key, and safe to show."""
+    """Return, by key and redacted, the values of *running* that differ from *loaded*. *running* is
+    a node's :meth:`~LoadedConfiguration.as_dict`."""
     found = {}
     for key in keys.all_keys().values():
         try:
             value = reduce(operator.getitem, key.path, running)
         except KeyError:
-            continue  # The node is of another release.
-        # Both mean the same data directory, however they write it.
+            continue  # The node runs a different release.
+        # Both refer to the same data directory, however it is spelt.
         if key.name != "system.data_dir" and value != as_plain(loaded.value(key.name)):
             found[key.name] = safe(key, value)
     return found
 
 
 def redact(values: dict[str, Any]) -> dict[str, Any]:
-    """*values*, nested, with what may be a secret hidden; changed in place and returned."""
+    """Hide possible secrets in the nested *values*, in place, and return them."""
     for key in keys.all_keys().values():
         if key.reference:
             where = values

@@ -1,4 +1,4 @@
-"""Reading configuration files: size, encoding, format, and where a mistake stands."""
+"""Reads configuration files, checking size, encoding and format, and locates errors."""
 
 from __future__ import annotations
 
@@ -15,31 +15,27 @@ from novacron.text import decode
 
 
 def read_bytes(path: Path) -> bytes:
-    """The content of *path*, if it is of a plausible size.
-
-    Raises:
-      ConfigUnreadableError: missing, not permitted, a directory, too large.
-    """
+    """Read a configuration file; raise ConfigUnreadableError if it is unreadable or too large."""
     try:
         with path.open("rb") as file:
             data = file.read(MAX_FILE_BYTES + 1)
     except FileNotFoundError as exc:
         raise ConfigUnreadableError(
             f"cannot read the configuration file {path}",
-            why=dangling_link(path) or "it does not exist",
+            why=dangling_link(path) or "the file does not exist",
             remedy="correct the path given with --config or NOVACRON_CONFIG",
         ) from exc
     except IsADirectoryError as exc:
         raise ConfigUnreadableError(
             f"cannot read the configuration file {path}",
-            why="it is a directory",
-            remedy="name a YAML or JSON file in it",
+            why="the path is a directory",
+            remedy="specify a YAML or JSON file",
         ) from exc
     except PermissionError as exc:
         raise ConfigUnreadableError(
             f"cannot read the configuration file {path}",
-            why="permission is denied to the user this runs as",
-            remedy="make it and the directories above it readable for that user",
+            why="permission denied",
+            remedy="make the file and its parent directories readable by the current user",
         ) from exc
     except OSError as exc:
         raise ConfigUnreadableError(
@@ -50,22 +46,22 @@ def read_bytes(path: Path) -> bytes:
     if len(data) > MAX_FILE_BYTES:
         raise ConfigUnreadableError(
             f"cannot use the configuration file {path}",
-            why=f"it is larger than {MAX_FILE_BYTES} bytes",
-            remedy="check that it is the file you meant",
+            why=f"the file is larger than {MAX_FILE_BYTES} bytes",
+            remedy="check that the path is correct",
         )
     return data
 
 
 def digest_of_file(path: Path) -> str:
-    """SHA-256 of *path* in hexadecimal. Raises as :func:`read_bytes`."""
+    """Return the hex SHA-256 of the file *path*. Raises like :func:`read_bytes`."""
     return hashlib.sha256(read_bytes(path)).hexdigest()
 
 
 def parse_file(path: Path, data: bytes) -> Node | Problem:
-    """The tree of the file *path*, which holds *data*: JSON when its name ends so, YAML otherwise."""
+    """Parse the content *data* of *path*: as JSON if its name ends in .json, otherwise as YAML."""
     source = Source("file", str(path))
     try:
-        # What is copied from a web page has blanks in it that only look like some.
+        # Text copied from a web page may contain non-breaking spaces.
         text = decode(data).replace("\N{NO-BREAK SPACE}", " ")
     except UnicodeDecodeError as error:
         line = data.count(b"\n", 0, error.start) + 1
@@ -77,7 +73,9 @@ def parse_file(path: Path, data: bytes) -> Node | Problem:
             raise DocumentError("")
     except DocumentError as error:
         if other := _other_format(text):
-            message = f"this is {other}, and a configuration is YAML or JSON; write it like this:"
+            message = (
+                f"this is {other}, but the configuration must be YAML or JSON; write it like this:"
+            )
             return Problem("", source, message, excerpt="    api:\n      port: 7400")
         kind = "JSON" if path.suffix.lower() == ".json" else "YAML"
         place = f" (line {error.line}, column {error.column})" if error.line else ""
@@ -97,7 +95,7 @@ def _other_format(text: str) -> str:
     if re.fullmatch(r"\[+[\w.\"' -]+\]+\s*([#;].*)?", first) or re.match(r"[\w.\"'-]+\s+=", first):
         return "a TOML or INI file"
     if re.match(r"(export\s+)?\w+=", first):
-        return "a file of variables, as for a shell or systemd"
+        return "a shell or systemd environment file"
     return ""
 
 

@@ -1,6 +1,6 @@
-"""The schema as a flat list of keys: what each takes, in words and as text.
+"""The schema as a flat list of keys: describes their types and parses their values from text.
 
-Built from the models when first asked for. A boot on defaults never asks.
+Built from the models on first use, which a boot with default settings avoids.
 """
 
 from __future__ import annotations
@@ -32,12 +32,12 @@ SHORT_VARIABLES = {
 }
 
 RETIRED: dict[str, str] = {"cache.redis.coherency": ""}
-"""Keys and sections that an earlier release had, and what to set instead, or an empty text. They are read,
-reported and ignored: an upgrade must not keep a node from starting on the file it has."""
+"""Keys and sections of earlier releases, each with its replacement or "". They are reported and
+ignored, so that an upgrade does not stop a node from starting."""
 
 OTHER_VARIABLES = frozenset({"NOVACRON_ARGS", "NOVACRON_CONFIG", "NOVACRON_CONTEXT"})
-"""Variables that set no key and are no mistake: the arguments in the environment file of the systemd
-unit, which systemd also hands to the process itself; and the file that keys are read from."""
+"""Valid variables that set no key. systemd passes NOVACRON_ARGS from the unit's environment file.
+"""
 
 
 class Shape(Record):
@@ -50,10 +50,10 @@ class Shape(Record):
     item: Shape | None = None
     """The shape of a list's members, or a map's values."""
     words: str = ""
-    """The same for a person."""
+    """A human-readable description of the type."""
     kind: str = ""
-    """The unit of a number (``seconds``, ``days``, ``bytes``, ``rate``), or that a text is a ``path`` or a
-    ``reference``."""
+    """A number's unit (``seconds``, ``days``, ``bytes``, ``rate``), or ``path`` or ``reference``.
+    """
 
 
 class Key:
@@ -70,7 +70,7 @@ class Key:
         self.accepted = str(extra.get("accepted") or shape.words)
         self.reloadable = bool(extra.get("reloadable"))
         self.reference = bool(extra.get("reference"))
-        """Whether the value says where a secret is."""
+        """Whether the value is a reference to a secret."""
         self.shape = shape._replace(kind="reference") if self.reference else shape
 
     @property
@@ -82,7 +82,7 @@ COUNTED = {
     "seconds": " of seconds (or 90s, 5m)",
     "days": " of days",
     "bytes": " of bytes (or 64MiB)",
-    "rate": " of bytes a second (or 10M, 800Mbit)",
+    "rate": " of bytes per second (or 10M, 800Mbit)",
 }
 
 
@@ -150,18 +150,18 @@ def _walk(model: type[BaseModel], prefix: Path) -> Iterator[Key]:
 
 @cache
 def all_keys() -> dict[Path, Key]:
-    """Every key of the schema, in its order."""
+    """Return all configuration keys by path, in schema order."""
     return {key.path: key for key in _walk(Settings, ())}
 
 
 @cache
 def sections() -> set[Path]:
-    """Every path that is a section and not a key; the empty one is the whole."""
+    """Return the paths of all sections, including the empty root path."""
     return {path[:length] for path in all_keys() for length in range(len(path))}
 
 
 def find(path: Path) -> Key | None:
-    """The key *path* names; ``boot.criticality.cache`` finds the map ``boot.criticality``."""
+    """Return the key at *path*; ``boot.criticality.cache`` finds the map ``boot.criticality``."""
     keys = all_keys()
     if (key := keys.get(path)) is not None:
         return key
@@ -171,14 +171,14 @@ def find(path: Path) -> Key | None:
 
 
 def shape_at(key: Key, path: Path) -> Shape:
-    """The shape of what stands at *path*: of the key, or of one value of its map."""
+    """Return the type at *path*: that of the key, or of one value of its map."""
     if len(path) > len(key.path) and key.shape.item is not None:
         return key.shape.item
     return key.shape
 
 
 def accepted_at(key: Key, path: Path) -> str:
-    """What *path* takes, in words."""
+    """Describe the values accepted at *path*."""
     return key.accepted if path == key.path else shape_at(key, path).words
 
 
@@ -187,14 +187,14 @@ _FALSE = frozenset({"false", "no", "off", "0"})
 
 
 def natural(value: Any, shape: Shape) -> Any:
-    """*value*, from wherever, as the schema wants it where it is written as people do: ``INFO``, ``60s``,
-    ``64MiB``, ``$HOME/node``. Anything else is returned as it is, for validation to judge."""
+    """Convert a human-friendly value such as ``INFO``, ``60s``, ``64MiB`` or ``$HOME/node``.
+    Anything else is returned unchanged, for validation to check."""
     if shape.item is not None and isinstance(value, list | tuple):
         return tuple(natural(item, shape.item) for item in value)
     if shape.item is not None and isinstance(value, dict):
         return {name: natural(item, shape.item) for name, item in value.items()}
     if shape.base == "int" and isinstance(value, float) and value.is_integer():
-        return int(value)  # Some programs write every number so.
+        return int(value)  # Some programs write every number as a float.
     if shape.base == "choice" and isinstance(value, bool):
         return _choice("true" if value else "false", shape) or value
     if not isinstance(value, str):
@@ -213,15 +213,15 @@ def natural(value: Any, shape: Shape) -> Any:
 
 def _choice(word: str, shape: Shape) -> str | None:
     if word not in shape.choices:
-        # To YAML 1.1, and so to many an editor, on and off are truth values.
+        # YAML 1.1, and so many editors, treat on and off as booleans.
         word = "on" if word in _TRUE else "off" if word in _FALSE else word
     return word if word in shape.choices else None
 
 
 def _number(value: str, shape: Shape) -> Any:
-    """The number that *value* is, with or without a unit; *value* itself where it is none."""
+    """Parse *value* as a number with an optional unit; return it unchanged if that fails."""
     plain = value.strip()
-    # int() and float() also take 1_000 and other scripts' digits; and very long ones slowly.
+    # int() and float() also accept 1_000 and non-ASCII digits, and are slow on long input.
     if not plain.isascii() or "_" in plain or len(plain) > 40:
         return value
     with contextlib.suppress(ValueError):
@@ -241,8 +241,7 @@ def _number(value: str, shape: Shape) -> Any:
 
 
 def _expanded(value: str, kind: str) -> str:
-    """A path, or one in a ``file:`` reference, with ``~`` and ``$NAME`` as a shell reads them. A variable
-    that is not set stays; a rule refuses it."""
+    """Expand ``~`` and ``$NAME`` in a path or ``file:`` reference; unset variables remain."""
     scheme, path = ("", value) if kind == "path" else ("file:", value.removeprefix("file:"))
     if not value.startswith(scheme):
         return value
@@ -250,10 +249,9 @@ def _expanded(value: str, kind: str) -> str:
 
 
 def from_text(value: str, shape: Shape) -> Any:
-    """Read *value* from a variable or a flag as the type the key wants.
+    """Parse *value* from a variable or flag as the type *shape*.
 
-    What does not read as that type is returned as it stands: validation then refuses it in the
-    same words as it would in a file.
+    An unparsable value is returned unchanged, so validation rejects it as it would in a file.
     """
     value = text.unquote(value)
     if shape.optional and value in ("", "null"):
@@ -273,8 +271,7 @@ def _list_from_text(value: str, item: Shape) -> Any:
 
 
 def _without_brackets(value: str) -> str:
-    """The items of ``[a:1, b:2]``, which YAML takes without quotes. The brackets of an IPv6 address, as in
-    ``[::1]:7401,[::2]:7401`` or a single ``[::1]``, stay."""
+    """Strip the brackets of a list such as ``[a:1, b:2]``, but not those of an IPv6 address."""
     inner = value[1:-1]
     # A URL with a port has two colons as well.
     if not {",", "[", "/"} & set(inner) and inner.count(":") > 1:

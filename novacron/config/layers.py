@@ -1,8 +1,7 @@
-"""The layers a configuration is put together from, each as entries by key.
+"""The layers that make up a configuration, each a set of entries by key.
 
-Lowest first: defaults, the profile of the network mode, the cluster settings, files in the order given, environment
-variables, the command line. A layer only knows names; whether values are right is validated later,
-in the same words for every layer.
+Lowest first: defaults, the network mode's profile, the cluster settings, files in the order given,
+environment variables, the command line. Layers check only names; values are validated later.
 """
 
 from __future__ import annotations
@@ -23,7 +22,7 @@ Layer = dict[Path, Entry]
 
 
 class Layers:
-    """A stack of layers, each new one above the others, and what is wrong with their names."""
+    """A stack of configuration layers, and the errors in their key names."""
 
     def __init__(self) -> None:
         self.stack: list[Layer] = []
@@ -32,7 +31,7 @@ class Layers:
         self._idle_variables: list[Problem] = []
 
     def add_file(self, path: pathlib.Path) -> str:
-        """Returns the SHA-256 of the file. Raises ConfigUnreadableError."""
+        """Add a file as a layer and return its SHA-256. Raises ConfigUnreadableError."""
         from novacron.config.files import parse_file, read_bytes
 
         data = read_bytes(path)
@@ -50,16 +49,16 @@ class Layers:
         return hashlib.sha256(data).hexdigest()
 
     def add_copy(self, values: Mapping[str, Any], name: str) -> None:
-        """Add the nested *values* that a node has stored, perhaps one of another release."""
+        """Add a node's stored configuration *values* as a layer; they may be from another release."""
         self.stack.append({})
         self._descend(_tree(values), (), Source("restored", name))
 
     def add_environment(self, environ: Mapping[str, str], *, warn: bool = True) -> None:
-        """Add the ``NOVACRON_…`` variables. One that names no key is a warning at most: others set
-        variables with this prefix as well, such as Kubernetes for a service of this name."""
+        """Add the ``NOVACRON_…`` variables as a layer. Unknown ones only cause a warning, since
+        others use the prefix too, such as Kubernetes for a service of this name."""
         self.stack.append({})
         names = {name for name in environ if name.startswith(keys.PREFIX)} - keys.OTHER_VARIABLES
-        # Short names first, so that they are there when the long one is compared with them.
+        # Short names first, so that long names can be checked against them.
         for name in sorted(names, key=lambda name: (name not in keys.SHORT_VARIABLES, name)):
             source, path = Source("environment", name), tuple(_parts(name))
             key = keys.find(path)
@@ -93,23 +92,23 @@ class Layers:
                 self._unknown(path, source)
 
     def profile(self) -> Layer:
-        """The profile of the network mode that the layers choose."""
+        """Return the profile of the configured network mode as a layer."""
         entry = self.merged({}).get(("dwcp", "mode"))
         source = Source("profile", str(entry.value) if entry else "auto")
         values = PROFILES.get(source.name, {})
         return {tuple(name.split(".")): Entry(value, source) for name, value in values.items()}
 
     def merged(self, below: Layer) -> Layer:
-        """All layers as one, on top of *below*."""
+        """Merge all layers into one, on top of *below*."""
         merged = dict(below)
         for layer in self.stack:
             for path, entry in layer.items():
-                merged.pop(path, None)  # So that the order is that of precedence.
+                merged.pop(path, None)  # Keeps the dict in order of precedence.
                 merged[path] = entry
         return merged
 
     def warnings(self) -> list[Problem]:
-        """Names that set nothing. A variable that a reference (``env:NAME``) names is no mistake."""
+        """Return warnings for ignored keys and variables, except those used as ``env:NAME``."""
         entries = self.merged({}).items()
         named = [
             entry.value for path, entry in entries if (key := keys.find(path)) and key.reference
@@ -136,11 +135,11 @@ class Layers:
             elif child.value is not None:
                 accepted = "a mapping of its keys"
                 if isinstance(child.value, str) and ":" in child.value:
-                    accepted += ", with a blank after each colon"
+                    accepted += ", with a space after each colon"
                 self.problems.append(Problem(".".join(path), place, "is a section", accepted))
 
     def _put(self, key: keys.Key, path: Path, value: Any, source: Source) -> None:
-        """Enter *value* in the top layer; a map entry by entry, so that layers merge by name."""
+        """Set *value* in the top layer; maps are set entry by entry so that layers merge by name."""
         value = keys.natural(value, keys.shape_at(key, path))
         if path == key.path and key.shape.base == "map" and isinstance(value, dict | None):
             for name, item in (value or {}).items():
@@ -149,10 +148,10 @@ class Layers:
             self.stack[-1][path] = Entry(value, source)
 
     def _unknown(self, path: Path, source: Source) -> None:
-        """A key of another release is a warning; any other unknown key is a problem."""
+        """Report an unknown key: a warning if it is from another release, otherwise an error."""
         name = ".".join(path)
         if name in keys.RETIRED or source.layer == "restored":
-            message = "this release has no such key, so it sets nothing"
+            message = "unknown key in this release, ignored"
             self._ignored.append(Problem(name, source, message, nearest=keys.RETIRED.get(name, "")))
         else:
             self.problems.append(unknown_key(path, source))
@@ -167,7 +166,7 @@ def _tree(value: Any) -> Node:
 
 
 def _parts(name: str) -> list[str]:
-    """*name* as the names it joins: ``api.port``, or the variable ``NOVACRON_API__PORT``."""
+    """Split a dotted key or a variable name such as ``NOVACRON_API__PORT`` into its parts."""
     if name.startswith(keys.PREFIX):
         short = keys.SHORT_VARIABLES.get(name)
         return short.split(".") if short else name[len(keys.PREFIX) :].lower().split("__")
@@ -175,7 +174,7 @@ def _parts(name: str) -> list[str]:
 
 
 def _not_nested(meant: Path, written: Path, node: Node, place: Source) -> Problem:
-    """The problem of the key *meant* that stands in one name, with how to write it."""
+    """Return the error for a dotted key in a file, showing how to nest it instead."""
     key = keys.find(meant)
     value = plain(node)
     if isinstance(value, dict | list) or (key is not None and key.reference):
@@ -191,13 +190,13 @@ def _not_nested(meant: Path, written: Path, node: Node, place: Source) -> Proble
     return Problem(
         ".".join(written),
         place,
-        "keys are nested in a file, not joined in one name; write it like this:",
+        "keys must be nested in a file, not joined in one name; write it like this:",
         excerpt="\n".join(f"    {line}" for line in lines),
     )
 
 
 def unknown_key(path: Path, source: Source) -> Problem:
-    """The problem of a key that is not in the schema."""
+    """Return the error for a key that is not in the schema, with the closest match."""
     name = ".".join(path)
     siblings = [key.path for key in keys.all_keys().values()]
     siblings += [section for section in keys.sections() if section]
@@ -210,7 +209,7 @@ def unknown_key(path: Path, source: Source) -> Problem:
         if not guess:
             # The right key in the wrong section is the other common mistake.
             guess = next((".".join(p) for p in siblings if p[-1] == path[-1]), "")
-    return Problem(name, source, "there is no such key", nearest=guess)
+    return Problem(name, source, "unknown key", nearest=guess)
 
 
 def _unknown_variable(name: str, source: Source) -> Problem:
@@ -218,6 +217,6 @@ def _unknown_variable(name: str, source: Source) -> Problem:
     return Problem(
         "",
         source,
-        "no configuration key has this variable, so it sets nothing",
+        "the variable matches no configuration key and is ignored",
         nearest=nearest(name, known),
     )

@@ -1,4 +1,4 @@
-"""A validated configuration, and where every value of it came from."""
+"""A validated configuration and the source of each value."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 
 def as_plain(value: Any) -> Any:
-    """*value* as JSON knows it. Unlike ``model_dump`` it needs no serialiser to be built."""
+    """Convert settings to JSON-compatible values, without building a Pydantic serialiser."""
     if isinstance(value, BaseModel):
         return {name: as_plain(item) for name, item in value.__dict__.items()}
     if isinstance(value, Mapping):
@@ -32,7 +32,7 @@ def as_plain(value: Any) -> Any:
 
 
 def digest_of(settings: Settings) -> str:
-    """SHA-256 in hexadecimal of *settings*; equal values give equal digests, however set."""
+    """Return the hex SHA-256 of the values of *settings*, regardless of their sources."""
     text = json.dumps(as_plain(settings), sort_keys=True, separators=(",", ":"))
     return hashlib.sha256(text.encode()).hexdigest()
 
@@ -44,7 +44,7 @@ class Inputs(Record):
     environ: Mapping[str, str] = {}
 
     def __repr__(self) -> str:
-        return "Inputs(…)"  # A variable may hold the secret that a reference names.
+        return "Inputs(…)"  # A variable may contain a secret.
 
 
 class LoadedConfiguration(Record):
@@ -58,24 +58,20 @@ class LoadedConfiguration(Record):
     file_digests: tuple[str, ...] = ()
     """SHA-256 of each file as it was read."""
     entries: Mapping[KeyPath, Entry] = {}
-    """Every key that is not at its default, with its source."""
+    """Every key that was set explicitly, with its source."""
     warnings: tuple[Problem, ...] = ()
     """Likely mistakes that do not prevent a boot."""
     inputs: Inputs | None = Inputs()
     """None for a restored copy."""
 
     def keys(self) -> tuple[str, ...]:
-        """Every key, dotted, in the order of the schema."""
+        """Return all dotted key names, in schema order."""
         from novacron.config import keys
 
         return tuple(key.name for key in keys.all_keys().values())
 
     def value(self, key: str) -> Any:
-        """The value of *key*; of a map's name that is not set, None.
-
-        Raises:
-          ConfigError×NotFoundError: there is no such key.
-        """
+        """Return the value of *key*, or None for an unset map entry. Raises UnknownKeyError."""
         from novacron.config.explain import find_key
 
         path, found = find_key(key)
@@ -85,33 +81,29 @@ class LoadedConfiguration(Record):
         return value if path == found.path else value.get(path[-1])
 
     def source(self, key: str) -> Source:
-        """Where the value of *key* came from."""
+        """Return the file, variable or flag that set *key*."""
         path = tuple(key.split("."))
         entry = self.entries.get(path)
         if entry is not None:
             return entry.source
-        # A map is as its latest entry.
+        # A map's source is that of its last entry.
         return next(
             (e.source for p, e in reversed(list(self.entries.items())) if p[:-1] == path), DEFAULT
         )
 
     def explain(self, key: str) -> Explanation:
-        """Value, default, source and meaning of *key*.
-
-        Raises:
-          ConfigError×NotFoundError: there is no such key; names the nearest.
-        """
+        """Return the value, default, source and meaning of *key*. Raises UnknownKeyError."""
         from novacron.config.explain import explain
 
         return explain(self, key)
 
     def as_dict(self) -> dict[str, Any]:
-        """Every value, JSON-serialisable; :func:`novacron.config.restore` reads it back."""
+        """Return all values as JSON-compatible data that :func:`novacron.config.restore` reads."""
         plain: dict[str, Any] = as_plain(self.settings)
         return plain
 
     def redacted(self) -> dict[str, Any]:
-        """:meth:`as_dict` for people and the API: a value where a reference belongs is hidden."""
+        """Return :meth:`as_dict` for display, hiding any value that should be a reference."""
         from novacron.config.explain import redact
 
         return redact(self.as_dict())

@@ -1,4 +1,4 @@
-"""Loads a configuration: from files, variables and flags to settings, or to a list of all problems."""
+"""Loads settings from files, variables and flags, or reports all their errors."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def load(
     *,
     with_cluster_settings: bool = True,
 ) -> LoadedConfiguration:
-    """Put a configuration together and validate it.
+    """Load and validate the configuration from all its sources.
 
     Precedence, highest first: *overrides* (command line), *environ* (``os.environ`` when None),
     *files* (a later one wins over an earlier one), the cluster settings in the data directory, the
@@ -38,7 +38,7 @@ def load(
     relevant = {name: text for name, text in environ.items() if name.startswith("NOVACRON_")}
     given = files or overrides or relevant
     if not given and not (with_cluster_settings and _cluster_settings_in(None)):
-        # The common boot: nothing to read, nothing to validate (a test validates the defaults).
+        # The common case: nothing to read or validate (a test validates the defaults).
         settings = Settings.model_construct()
         return LoadedConfiguration(settings, digest_of(settings))
     from novacron.config.layers import Layers
@@ -61,14 +61,14 @@ def load(
 
 
 def _cluster_settings_in(data_dir: object) -> Path | None:
-    """The file of cluster settings, if there is one. *data_dir* is not validated yet."""
+    """Return the cluster settings file, if it exists. *data_dir* is not validated yet."""
     if not isinstance(data_dir, str | os.PathLike | None):
         return None
     try:
         path = _data_directory(data_dir).cluster_settings
         return path if cluster_settings.exists(path) else None
     except (ValueError, RuntimeError):
-        return None  # No path at all, which the validation reports.
+        return None  # Not a valid path; validation reports that.
 
 
 def restore(
@@ -77,14 +77,10 @@ def restore(
     name: str = "last known good configuration",
     environ: Mapping[str, str] | None = None,
 ) -> LoadedConfiguration:
-    """A configuration from a copy that :meth:`LoadedConfiguration.as_dict` made earlier, by this release
-    or another one: keys that only the other one has are warnings.
+    """Rebuild a configuration from a *copy* saved by :meth:`LoadedConfiguration.as_dict`.
 
-    Files and profiles play no part: the copy holds every value. *overrides* still win, and *environ*
-    where it is given.
-
-    Raises:
-      ConfigInvalidError: the copy is damaged.
+    Keys of another release cause warnings. Files and profiles are not read, but *overrides* and
+    *environ* still take precedence. Raises ConfigInvalidError if the copy is corrupt.
     """
     from novacron.config.layers import Layers
     from novacron.config.validation import validated
@@ -97,7 +93,7 @@ def restore(
 
 
 def _changed(copy: Mapping[str, Any], defaults: Mapping[str, Any]) -> dict[str, Any]:
-    """The part of *copy* that is not at its default: validating all of it would take ten times as long."""
+    """Return the non-default part of *copy*; validating all of it would take ten times as long."""
     found = {}
     for name, value in copy.items():
         default = defaults.get(name)
@@ -112,19 +108,18 @@ def _changed(copy: Mapping[str, Any], defaults: Mapping[str, Any]) -> dict[str, 
 
 
 def data_directory_for(settings: Settings) -> DataDirectory:
-    """The data directory that ``system.data_dir`` names, or the one for this user."""
+    """Return the data directory set by ``system.data_dir``, or this user's default."""
     return _data_directory(settings.system.data_dir)
 
 
 def _data_directory(given: str | os.PathLike[str] | None) -> DataDirectory:
-    # No shell expands the ~ of a file or of `--set system.data_dir=~/node`; a directory of that
-    # name below the working directory is nothing anybody wants.
+    # No shell expands the ~ in a file or in `--set system.data_dir=~/node`.
     root = Path(given or default_data_dir()).expanduser()
     return DataDirectory(root.absolute())
 
 
 def default_data_dir() -> str:
-    """Where a node keeps its things when nobody said: by the FHS for root, by XDG for others."""
+    """Return the default data directory: per the FHS for root, per XDG for other users."""
     if rights.caller_uid() == 0:
         return "/var/lib/novacron"
     base = os.environ.get("XDG_DATA_HOME", "")

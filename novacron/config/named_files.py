@@ -1,6 +1,6 @@
-"""What a running node does when the file that a key names is changed in its place.
+"""How a running node reacts when a file named by a configuration key is modified.
 
-Every key that takes a path or a reference is listed here; a test sees to that. A boot does not import this.
+A test ensures that every key that takes a path or reference is listed. Not imported at boot.
 """
 
 from __future__ import annotations
@@ -9,12 +9,12 @@ import enum
 
 
 class OnChange(enum.StrEnum):
-    """The values are for the operator."""
+    """The effect of a changed file. The values are shown to the operator."""
 
     REREAD = "a reload rereads the file"
-    """By the component that has the key among its ``file_keys``."""
+    """Done by the component that lists the key in its ``file_keys``."""
     RESTART = "a changed file needs a restart"
-    """A reload says so, through the component that has the key among its ``file_keys``."""
+    """Reported at reload by the component that lists the key in its ``file_keys``."""
     AUTOMATIC = "a changed file is used from the next use or connection on, without a reload"
     NOT_CONFIGURATION = ""
     """A directory, a socket, or a file that the node writes."""

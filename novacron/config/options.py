@@ -1,4 +1,4 @@
-"""The command line options that every entry point takes to find its configuration."""
+"""The configuration options shared by all command line entry points."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ FILE_VARIABLE = "NOVACRON_CONFIG"
 
 
 def add_configuration_options(parser: argparse.ArgumentParser) -> None:
-    """Give *parser* ``--config``, ``--set`` and the shorthands for the most common keys."""
+    """Add ``--config``, ``--set`` and the shorthands for common keys to *parser*."""
     group = parser.add_argument_group(
         "configuration",
         "Precedence: these options, NOVACRON_ variables, files, the settings of `cluster init` or "
@@ -40,8 +40,7 @@ def add_configuration_options(parser: argparse.ArgumentParser) -> None:
         action="append",
         default=[],
         metavar="FILE",
-        help="YAML or JSON file; may be given again, later files win. Without it the first that is "
-        "there of NOVACRON_CONFIG, ~/.config/novacron/novacron.yaml and /etc/novacron/novacron.yaml",
+        help="YAML or JSON file; repeatable, later files take precedence. Default: the first that exists of NOVACRON_CONFIG, ~/.config/novacron/novacron.yaml and /etc/novacron/novacron.yaml",
     )
     group.add_argument(
         "--set",
@@ -50,8 +49,7 @@ def add_configuration_options(parser: argparse.ArgumentParser) -> None:
         dest="settings",
         type=_setting,
         metavar="KEY=VALUE",
-        help="set one key, e.g. --set api.port=0; may be given again. Secrets do not belong on a "
-        "command line: set a reference",
+        help="set one key, e.g. --set api.port=0; repeatable. Use a reference for secrets, never the secret itself",
     )
     for flag, key in _SHORTHANDS.values():
         value = flag.rpartition("-")[2].upper()
@@ -61,13 +59,13 @@ def add_configuration_options(parser: argparse.ArgumentParser) -> None:
 def _setting(text: str) -> Override:
     key, equals, value = text.partition("=")
     if not equals or not key.strip():
-        raise argparse.ArgumentTypeError("KEY=VALUE is expected, for example api.port=0")
-    # Not the value: it may be long, or a secret by mistake.
+        raise argparse.ArgumentTypeError("expected KEY=VALUE, for example api.port=0")
+    # Omit the value: it may be long, or a secret given by mistake.
     return Override(key.strip(), value, f"--set {key.strip()}")
 
 
 def overrides_from(args: argparse.Namespace) -> tuple[Override, ...]:
-    """The keys that the options in *args* set; a shorthand wins over ``--set`` of the same key."""
+    """Return the key overrides in *args*; a shorthand takes precedence over ``--set``."""
     found: list[Override] = list(args.settings)
     for attribute, (flag, key) in _SHORTHANDS.items():
         value: Any = getattr(args, attribute, None)
@@ -82,11 +80,10 @@ def load_from(
     *,
     with_cluster_settings: bool = True,
 ) -> LoadedConfiguration:
-    """Load what *args*, parsed with :func:`add_configuration_options`, ask for; where they name no
-    file, the one of ``NOVACRON_CONFIG``, of this user or of the system.
+    """Load the configuration selected by the options of :func:`add_configuration_options`.
 
-    Raises:
-      ConfigInvalidError, ConfigUnreadableError: as :func:`novacron.config.load`.
+    Without ``--config``, reads ``NOVACRON_CONFIG``, the user's file or the system's. Raises like
+    :func:`novacron.config.load`.
     """
     environ = os.environ if environ is None else environ
     files = named_files(args, environ) or usual_file(os.F_OK)
@@ -94,61 +91,59 @@ def load_from(
 
 
 def load_beside_node(args: argparse.Namespace) -> LoadedConfiguration:
-    """A command's configuration: the files that *args* or ``NOVACRON_CONFIG`` name, else what the node on
-    the data directory runs with, else as :func:`load_from`.
+    """Load a CLI command's configuration, preferring the running node's unless files are named.
 
-    Raises:
-      ConfigInvalidError, ConfigUnreadableError: as :func:`novacron.config.load`.
+    Otherwise it behaves, and raises, like :func:`load_from`.
     """
     if not named_files(args, os.environ):
         root = find_data_directory(args, os.environ)
         copy = running_configuration(DataDirectory(root))
         if copy is not None:
-            # What the node was given may be relative to where it was started.
+            # The node's own setting may be relative to its working directory.
             here = Override("system.data_dir", str(root), "the running node")
             return restore(copy, (*overrides_from(args), here), "the running node", os.environ)
-    # A file that only the node may read keeps nobody from asking the node.
+    # A file that only the node can read must not prevent others from calling its API.
     files = named_files(args, os.environ) or usual_file(os.R_OK)
     return load(files, overrides_from(args), os.environ)
 
 
 def running_configuration(data: DataDirectory) -> Mapping[str, Any] | None:
-    """The configuration that the node on *data* runs with, from its boot state: the files may have
-    changed since. None where no node runs, or where it is another user's."""
+    """Return the running node's configuration from its boot state in *data*. Returns None if no
+    node is running or it belongs to another user."""
     try:
-        # It names files with secrets, and programs: root does not follow what another user wrote.
+        # It names secret files and programs, so root must not trust another user's copy.
         if os.stat(data.boot).st_uid not in (0, os.geteuid()):
             return None
         holder = json.loads(data.lock.read_bytes())
         os.kill(int(holder["pid"]), 0)
-        # After a reload the first is the newer one; at a boot with what ran before, the second.
+        # After a reload the first is newer; after a --last-known-good boot, the second.
         for name in ("last-known-good.json", "checkpoint.json"):
             body = read_sealed(data.boot / name)
             if body is not None and body["boot_id"] == holder["boot_id"]:
                 found: Mapping[str, Any] = body["configuration"]
                 return found
     except (OSError, ValueError, KeyError, TypeError):
-        # Not there yet, or damaged: the files and variables say what they say.
+        # Missing or corrupt: fall back to the files and variables.
         pass
     return None
 
 
 def named_files(args: argparse.Namespace, environ: Mapping[str, str]) -> tuple[str, ...]:
-    """The files that somebody asked for."""
+    """Return the files named by ``--config`` or ``NOVACRON_CONFIG``."""
     named = environ.get(FILE_VARIABLE, "")
     return tuple(args.config) or ((named,) if named else ())
 
 
 def user_directory() -> str:
-    """Where this user's programs keep their settings."""
+    """Return the user's XDG configuration directory."""
     # The XDG base directory specification: a relative path is to be ignored.
     own = os.environ.get("XDG_CONFIG_HOME", "")
     return own if os.path.isabs(own) else os.path.join(os.path.expanduser("~"), ".config")
 
 
 def usual_file(access: int) -> tuple[str, ...]:
-    """The file that is read when none is named: this user's, else the system's, else none. One to which
-    this user has no *access*, as for :func:`os.access`, does not count."""
+    """Return the default configuration file, if any: the user's, else the system's. Files that fail
+    :func:`os.access` with *access* are skipped."""
     own = os.path.join(user_directory(), "novacron", "novacron.yaml")
     for path in (own, installation.CONFIGURATION_FILE):
         with rights.reading(path):
@@ -158,7 +153,7 @@ def usual_file(access: int) -> tuple[str, ...]:
 
 
 def find_data_directory(args: argparse.Namespace, environ: Mapping[str, str]) -> Path:
-    """The data directory, found also where the configuration is of no use."""
+    """Return the data directory, even if the configuration is invalid."""
     given = [each.value for each in overrides_from(args) if each.key == "system.data_dir"][-1:]
     variables = ("NOVACRON_SYSTEM__DATA_DIR", "NOVACRON_DATA_DIR")
     given += [environ[name] for name in variables if environ.get(name)]

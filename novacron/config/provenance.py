@@ -8,14 +8,14 @@ from novacron.record import Record
 
 
 class Source(Record):
-    """One place that can set keys; ``str()`` is what an operator reads."""
+    """The origin of a configuration value; ``str()`` formats it for the operator."""
 
     layer: str
     """``default``, ``profile``, ``file``, ``environment``, ``command line`` or ``restored``."""
     name: str = ""
     """The profile, the file, the variable or the flag."""
     line: int = 0
-    """In the file, from 1; 0 where there is none."""
+    """1-based; 0 if not applicable."""
     column: int = 0
 
     def __str__(self) -> str:
@@ -41,9 +41,9 @@ Path = tuple[str, ...]
 
 
 class Override(Record):
-    """A value from the command line: of ``--set KEY=VALUE``, or of a flag of its own."""
+    """A value from the command line, set by ``--set KEY=VALUE`` or a dedicated flag."""
 
     key: str
     value: Any
-    """Text is read as in an environment variable; anything else is taken as it is."""
+    """A string is parsed like an environment variable; other types are used as is."""
     flag: str = "--set"

@@ -1,6 +1,6 @@
 """Generates the commented default file, the reference page and JSON Schema from the schema.
 
-``python -m novacron.config.reference`` writes both files of the repository anew.
+``python -m novacron.config.reference`` regenerates both files in the repository.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ _WORDS_OF_YAML_1_1 = frozenset({"y", "n", "yes", "no", "on", "off", "true", "fal
 
 
 def as_yaml(value: Any) -> str:
-    """*value* on one line of YAML, read alike by YAML 1.1 and 1.2."""
+    """Format *value* as one line of YAML that means the same in YAML 1.1 and 1.2."""
     if isinstance(value, str):
         plain = value[:1].isalpha() and all(c.isalnum() or c in "_-" for c in value)
         if plain and value.isascii() and value.lower() not in _WORDS_OF_YAML_1_1:
@@ -44,7 +44,7 @@ def _section_doc(path: tuple[str, ...]) -> str:
 
 
 def default_yaml() -> str:
-    """Every key at its default, with its meaning and what it accepts."""
+    """Render a YAML file with every key's default, meaning and accepted values."""
     lines = [
         "# Every configuration key of a NovaCron node, at its default. Generated: `novacron config default`.",
         "# A node needs no file at all. Copy the keys you change, not the whole file: what a file sets",
@@ -69,12 +69,12 @@ def default_yaml() -> str:
 
 
 def reference_markdown() -> str:
-    """``docs/reference/configuration.md``."""
+    """Render the configuration reference, ``docs/reference/configuration.md``."""
     lines = [
         "# Configuration keys",
         "",
         "Generated from the schema by `python -m novacron.config.reference`; do not edit.",
-        "How values are given, and which one wins, is told in the",
+        "How to set values, and their precedence, is described in the",
         "[configuration guide](../guide/configuration.md).",
         "Every key also has an environment variable: `NOVACRON_`, then the key in upper case with two",
         "underscores for each dot, so `api.port` is `NOVACRON_API__PORT`. These also have a short name:",
@@ -98,8 +98,8 @@ def reference_markdown() -> str:
         "",
         "## Profiles",
         "",
-        "What each network mode (`dwcp.mode`) changes of the defaults. A file, a variable or a flag",
-        "that sets the same key wins.",
+        "The defaults that each network mode (`dwcp.mode`) overrides. A file, variable or flag",
+        "that sets the same key takes precedence.",
         "",
         "| key | default | " + " | ".join(PROFILES) + " |",
         "|---|---|" + "---|" * len(PROFILES),
@@ -125,7 +125,7 @@ def _row(key: Key) -> str:
 
 
 def json_schema() -> dict[str, Any]:
-    """JSON Schema (draft 2020-12) of a configuration file, for editors and other validators."""
+    """Return the JSON Schema (draft 2020-12) of a configuration file, for editors and validators."""
     schema = Settings.model_json_schema()
     schema["$schema"] = "https://json-schema.org/draft/2020-12/schema"
     schema["title"] = "NovaCron configuration"
@@ -142,7 +142,7 @@ def json_schema() -> dict[str, Any]:
 
 
 def generated(root: Path) -> dict[Path, str]:
-    """Path in the repository at *root* to what belongs there."""
+    """Return the content of each generated file, by its path under the repository *root*."""
     return {
         root / "configs" / "default.yaml": default_yaml(),
         root / "docs" / "reference" / "configuration.md": reference_markdown(),
