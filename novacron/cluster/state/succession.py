@@ -1,7 +1,7 @@
-"""Which of two voter lists counts, and the copy of the list that outlives ``state/``.
+"""Decides which of two voter lists wins, and stores the copy that outlives ``state/``.
 
-Epochs are times, so a state that a restored node begins by mistake has the highest one. Each list therefore
-says which earlier states it replaces, and a state that it does not name wins over it.
+Epochs are timestamps, so a state that a restored node bootstraps by mistake has the highest. Each
+list therefore names the earlier states that it replaces, and loses to any that it does not name.
 """
 
 from __future__ import annotations
@@ -24,14 +24,14 @@ def supersedes(offered: Keepers, known: Keepers | None) -> bool:
         return True
     if same_store(offered, known):
         return offered[:2] > known[:2]
-    # Two nodes may begin a state in the same second; all nodes must then prefer the same one.
+    # Two nodes may bootstrap in the same second; all nodes must then prefer the same state.
     if (offered.began, offered.nodes) > (known.began, known.nodes):
         return _replaces(offered, known)
     return not _replaces(known, offered)
 
 
 def same_store(one: Keepers, other: Keepers) -> bool:
-    """Whether both lists are of the same file or etcd cluster."""
+    """Return whether two voter lists describe the same state file or etcd cluster."""
     if one.engine == other.engine == "embedded" and one.nodes != other.nodes:
         return False
     return one.epoch == other.epoch or one.began == other.began
@@ -41,25 +41,25 @@ def _replaces(later: Keepers, earlier: Keepers) -> bool:
     if not earlier.origin and (earlier.engine, later.engine) == ("embedded", "etcd"):
         # An older release has relayed the file's list without its origin.
         return True
-    # The lists of older releases do not say, and replace whatever was before them.
+    # Lists from older releases have no origin, and replace everything before them.
     return not later.origin or later.replaces_from <= earlier.began <= later.replaces_until
 
 
 def founded(file_epoch: int, node: str) -> Keepers:
-    """The first list of a cluster, which replaces no other."""
+    """Return the first voter list of a new cluster."""
     origin = next_epoch(file_epoch)
     return Keepers(file_epoch, 0, "embedded", (node,), (), origin, origin, origin)
 
 
 def recovered(epoch: int, engine: str, node: str) -> Keepers:
-    """The list after an operator's decision, which replaces all before it."""
+    """Return the voter list after a recovery, which replaces all earlier ones."""
     return Keepers(epoch, 0, engine, (node,), (), epoch, 0, epoch)
 
 
 def continued(
     known: Keepers | None, revision: Revision, nodes: tuple[str, ...], copies: tuple[str, ...]
 ) -> Keepers:
-    """The list that the leader of the voters publishes after *known*."""
+    """Return the voter list that the leader publishes after *known*."""
     plain = Keepers(revision.epoch, revision.number, "etcd", nodes, copies)
     if known is None:
         return plain
@@ -73,16 +73,16 @@ def continued(
 
 
 def outdates_etcd(offered: Keepers, known: Keepers, node: str) -> bool:
-    """Whether the etcd data of *node*, which went by *known*, is of another state than the peer's *offered*."""
+    """Return whether the *offered* voter list makes the etcd data of *node* obsolete."""
     if not same_store(offered, known):
         # A leader of an older release publishes no origin after `cluster restore`.
         return bool(offered.origin) or node not in (*offered.nodes, *offered.copies)
-    # Nobody but the only voter changes the voters. If it has not heard of that, it is from a backup.
+    # Only a sole voter can change the membership; if it missed a change, it is from a backup.
     return known.nodes == (node,) and (len(offered.nodes) > 2 or node not in offered.nodes)
 
 
 def load(path: Path) -> tuple[str, Keepers | None]:
-    """The cluster and the list in *path*; none where it is missing or damaged. Blocks."""
+    """Read the cluster hash and voter list; the list is None if missing or corrupt. Blocks."""
     try:
         body = json.loads(path.read_bytes())
         return str(body["cluster"]), read_keepers(body["keepers"])
@@ -94,6 +94,6 @@ def load(path: Path) -> tuple[str, Keepers | None]:
 
 
 def save(path: Path, cluster: str, keepers: Keepers) -> None:
-    """Blocks. Raises OSError."""
+    """Durably write the cluster hash and voter list. Blocks. Raises OSError."""
     make_directory(path.parent)
     write_durably(path, json.dumps({"cluster": cluster, "keepers": keepers._asdict()}).encode())

@@ -1,7 +1,7 @@
-"""Asks one way to the state after the other, until one answers.
+"""Tries the state's endpoints in turn until one responds.
 
-Each try has a deadline of its own, since a request to a leader that has just died is answered after seven
-seconds, if at all.
+Each attempt has its own deadline, since a request to a leader that has just died takes seven
+seconds to fail, if it ever does.
 """
 
 from __future__ import annotations
@@ -19,46 +19,41 @@ T = TypeVar("T")
 
 _REPEATED: Final = Counter(
     "novacron_state_repeated_total",
-    "Requests about the shared state that were not answered and asked again.",
+    "Cluster state requests that were retried after a failure or timeout.",
 )
 FIRST_TRY: Final = 0.5
-"""Seconds for one attempt. It doubles with each round in which nobody answers, or a slow machine would never
-be heard."""
+"""Doubles with each failed round, so that a slow host eventually succeeds."""
 LONGEST_TRY: Final = 8.0
 PAUSE: Final = 0.02
-"""Seconds after a round in which all failed at once; it doubles as well."""
 LONGEST_PAUSE: Final = 0.5
 
 
 class Tries:
-    """How the attempts of one request went."""
+    """The outcome so far of one request's attempts."""
 
     __slots__ = ("doubt", "why")
 
     def __init__(self) -> None:
         self.doubt = False
-        """Whether one that was not answered may have been done, or may still be."""
-        self.why = "there is no way to it"
+        """Whether an attempt without a response may have been applied, or may still be."""
+        self.why = "no endpoint available"
 
 
 class Ways:
-    """
-    Args:
-      engines: Those there are now, best first.
-    """
+    """Retries a call across the engines that *engines* returns, preferred first."""
 
     def __init__(self, engines: Callable[[], Sequence[Engine]]) -> None:
         self._engines = engines
         self._preferred: Engine | None = None
-        """The last that has answered."""
+        """The last engine that responded."""
 
     async def ask(
         self, call: Callable[[Engine], Awaitable[T]], give_up: float, what: str, tries: Tries
     ) -> T:
-        """The result of *call* on the first engine that answers.
+        """Return the result of *call* on the first engine that responds.
 
-        Raises:
-          StateAwayError: none did until *give_up*; see *tries* for whether it may have been done.
+        Raises StateUnavailableError at *deadline*; *attempts* shows whether it may have been
+        applied.
         """
         patience, pause = FIRST_TRY, PAUSE
         while True:
@@ -70,7 +65,7 @@ class Ways:
                         self._preferred = engine
                         return found
                     tries.doubt = True
-                    tries.why = f"{engine.name} did not answer in time"
+                    tries.why = f"{engine.name} timed out"
                 except trio.Cancelled:
                     tries.doubt = True
                     raise
@@ -82,7 +77,7 @@ class Ways:
                     break
                 _REPEATED.inc()
             if trio.current_time() + pause >= give_up:
-                # Whoever asks again before its time is up, and finds no way at all, would never let go.
+                # Use up the deadline, or a caller that retries with no endpoint would spin.
                 await trio.sleep_until(give_up)
                 raise StateAwayError(what, why=tries.why, remedy=LOOK)
             await trio.sleep(pause)
@@ -96,7 +91,7 @@ class Ways:
         return engines
 
 
-LOOK: Final = "`novacron cluster status` says who votes"
+LOOK: Final = "check the voters with `novacron cluster status`"
 
 
 def _reason(error: StateError) -> str:

@@ -1,1 +1,1 @@
-"""The nodes that keep the state, each by an etcd of its own: how many, which, and one after the other."""
+"""Runs etcd on the voters and learners, and changes the membership one node at a time."""

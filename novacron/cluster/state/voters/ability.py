@@ -1,4 +1,4 @@
-"""Whether this node can vote, and where its etcd would be for the others."""
+"""Determines whether this node can be a voter, and its etcd peer URL."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ class Ability(Record):
 
 
 def _free_port(host: str) -> int:
-    """Raises OSError: *host* is no address of this machine."""
+    """Return a free TCP port on *host*; raise OSError if that is not a local address."""
     with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET) as trial:
         trial.bind((host, 0))
         port: int = trial.getsockname()[1]
@@ -32,10 +32,11 @@ def _free_port(host: str) -> int:
 
 
 class Abilities:
-    """
+    """Checks whether this node can run an etcd member.
+
     Args:
-      address: Where other nodes reach this one, ``host`` or ``host:port``.
-      port: For etcd; 0: a free one.
+      address: This node's peer address, ``host[:port]``.
+      port: etcd's peer port; 0 picks a free one.
     """
 
     def __init__(self, security: Security, address: str, port: int) -> None:
@@ -45,7 +46,7 @@ class Abilities:
         self._versions: dict[tuple[str, float], str] = {}
 
     def find(self) -> Ability:
-        """Blocks."""
+        """Return this node's etcd peer URL, etcd version and any reason it cannot vote. Blocks."""
         host = self._host()
         why = self._against(host)
         url = "" if why else f"https://{join_address(host, self._port)}"
@@ -64,23 +65,20 @@ class Abilities:
         return split_address(self._address)[0]
 
     def _against(self, host: str) -> str:
-        """Why other voters would not talk to etcd at *host*; empty where they would."""
+        """Return why other voters could not reach etcd at *host*, or an empty string."""
         try:
             address = ipaddress.ip_address(host)
         except ValueError:
             address = None
         if address is None or address.is_unspecified:
-            return (
-                f"other voters reach it by an IP address, and it gives {host}: "
-                "set network.advertise_address to one"
-            )
+            return f"the node advertises {host}, but voters need a specific IP address: set network.advertise_address"
         if str(address) not in self._security.certificates.material.names:
-            return f"its certificate is not for {host}, by which other voters reach it"
+            return f"the node certificate does not include the advertised address {host}"
         try:
             self._port = self._port or _free_port(host)
             _free_port(host)
         except OSError as exc:
-            return f"etcd cannot listen on {host}, by which other voters reach it: {exc.strerror}"
+            return f"etcd cannot listen on the advertised address {host}: {exc.strerror}"
         return ""
 
     def _version(self, program: str) -> str:

@@ -1,4 +1,4 @@
-"""Follows address changes: etcd listens where its node is now, and the other members learn that."""
+"""Follows address changes: rebinds the local etcd and updates the members' peer URLs."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ class Addresses:
         self._relay: Relay | None = None
         self._relaying = trio.CancelScope()
         self._agreed: dict[int, str] = {}
-        """Where the members listened when etcd's list last said the same."""
+        """The members' URLs when they last matched etcd's member list."""
         self._last_bound: dict[int, str] = {}
         self._had_leader = True
 
@@ -46,7 +46,7 @@ class Addresses:
                 try:
                     await self.check(nursery)
                 except (NovaCronError, OSError, trio.TooSlowError) as exc:
-                    logger.debug("the addresses of the voters are not checked: %r", exc)
+                    logger.debug("cannot check the voters' addresses: %r", exc)
                 await trio.sleep(CHECK_EVERY_SECONDS)
 
     async def check(self, nursery: trio.Nursery) -> None:
@@ -62,7 +62,7 @@ class Addresses:
         if await self._rebind(seating) or not voter.running:
             return
         has_leader = service.about().state == "serves"
-        # Not during an ordinary election or start.
+        # Two checks without a leader, to ignore an ordinary election or start-up.
         stranded, self._had_leader = not (has_leader or self._had_leader), has_leader
         if not (has_leader and service.growth.leads):
             # Another leader may change etcd's list meanwhile.
@@ -79,20 +79,20 @@ class Addresses:
         if stranded and moved.keys() - {seating.id} and voter.proxy is None:
             await self._start_relay(nursery)
         if self._relay is not None:
-            # A late answer must not send etcd back to the old address. And it asks for a new address
-            # as soon as it has learned it.
+            # A late report must not send etcd back to the old address. New addresses need routes
+            # too, since etcd uses one as soon as it learns it.
             last = self._last_bound = self._last_bound | bound
             self._relay.routes = {_address(url): _address(url) for url in last.values()} | {
                 _address(row.peer_url): _address(last.get(row.id, row.peer_url)) for row in rows
             }
         if has_leader and not moved:
-            # etcd is restarted without it, one voter at a time.
+            # etcd is restarted without the proxy, one voter at a time.
             self._agreed, voter.proxy = bound, None
         elif has_leader and service.growth.leads:
             await self._update_members(rows, moved)
 
     async def _rebind(self, seating: Seating) -> bool:
-        """Whether etcd is being restarted on the node's new address, for which it has a certificate now."""
+        """Restart etcd on the node's new address, if it has changed; return whether it had."""
         url = self._service.ability.url
         if not url:
             return False
@@ -102,17 +102,17 @@ class Addresses:
         )
         if host == old_host:
             return False
-        logger.warning("this node's address has changed: etcd moves from %s to %s", old_host, host)
+        logger.warning("this node's address changed; moving etcd from %s to %s", old_host, host)
         await self._voter.note(seating._replace(url=_SCHEME + join_address(host, port)))
         self._voter.restart()
         return True
 
     async def _bound_urls(self, keepers: Keepers) -> dict[int, str]:
-        """Where each member that answers says that it listens."""
+        """Return the peer URL that each responding member reports, by member id."""
         service = self._service
         nodes = (*keepers.nodes, *keepers.copies)
         if not service.growth.leads:
-            # The leader asks them anyway.
+            # The leader collects reports anyway.
             await service.keepers.survey(nodes)
         oldest = trio.current_time() - REPORT_VALID_SECONDS
         reports: list[About] = [
@@ -127,7 +127,7 @@ class Addresses:
         }
 
     def _read_members(self, url: str) -> list[Seat]:
-        """From the peer port: the client socket does not answer before there is a quorum. Blocks."""
+        """List etcd's members through the peer port, which works without a quorum. Blocks."""
         from novacron.cluster.state.voters.relay import member_context
 
         connection = http.client.HTTPSConnection(
@@ -140,7 +140,7 @@ class Addresses:
             rows = json.load(connection.getresponse())
             return [Seat(row["id"], row.get("name", ""), row["peerURLs"][0], False) for row in rows]
         except (http.client.HTTPException, ValueError, LookupError, TypeError) as exc:
-            raise OSError(f"etcd does not list its members: {exc!r}") from exc
+            raise OSError(f"cannot list etcd members: {exc!r}") from exc
         finally:
             connection.close()
 
@@ -157,7 +157,7 @@ class Addresses:
                 await relay.run(task_status=task_status)
 
         url = await nursery.start(serve)
-        logger.warning("other voters have new addresses: this node relays its etcd to them")
+        logger.warning("other voters changed address; relaying this node's etcd traffic to them")
         self._relay, self._voter.proxy = relay, Proxy(url, relay.authority)
         self._voter.restart()
 
@@ -165,13 +165,13 @@ class Addresses:
         taken = {row.peer_url for row in rows}
         free = {id: url for id, url in moved.items() if url not in taken}
         if not free:
-            # Members have swapped addresses, and etcd lets no two have the same: one steps aside first.
+            # Members swapped addresses and etcd forbids duplicates, so park one on a dummy port.
             id, url = next(iter(moved.items()))
             free = {id: _SCHEME + join_address(split_address(_address(url))[0], 1)}
         for id, url in free.items():
             with trio.fail_after(ANSWER_SECONDS):
                 await self._voter.member.update(id, url)
-            logger.info("etcd member %x is now reached at %s", id, url)
+            logger.info("updated the peer URL of etcd member %x to %s", id, url)
 
 
 def _address(url: str) -> str:

@@ -1,8 +1,8 @@
-"""Who votes: which change comes next, and what the loss of a node would mean.
+"""Membership planning: the next change to etcd's members, and the current fault tolerance.
 
-Two voters are never a lasting state: the loss of either stops all changes, and even the removal of the lost
-one. So a cluster of two has one voter, with a live copy of its state on the other node, and the step from
-one to three begins only when both new voters are at hand.
+Two voters are only ever transitional: losing either blocks all writes, even the removal of the lost
+one. So a two-node cluster has one voter and one learner, and grows from one voter to three only
+when both new voters are available.
 """
 
 from __future__ import annotations
@@ -13,39 +13,39 @@ from typing import Final, Literal
 from novacron.record import Record
 
 REPLACED_AFTER: Final = 600.0
-"""Seconds that a voter is away before another node takes its place."""
+"""How long a voter may be down before another node replaces it."""
 REMOVED_KEPT_SECONDS: Final = 900.0
-"""How long one of three voters keeps its place after `node remove`, if no node can take it. Fail-over needs
-three voters, and the removed node's VMs cannot restart before its lease ends, up to ten minutes later."""
+"""How long one of three voters stays a member after `node remove`, if no node can replace it.
+
+Fail-over needs three voters, and the node's lease may run for another ten minutes.
+"""
 EVEN_FOR: Final = 60.0
-"""Seconds that the number of voters may be even, where the next one does not come."""
+"""How long the number of voters may stay even while waiting for the next one."""
 
 
 class Node(Record):
-    """A node of the cluster, as the one that decides knows it."""
+    """A cluster node as seen by the leader."""
 
     id: str
     name: str
     away: float
-    """Seconds since it answered; 0: it does."""
+    """Time since it last responded; 0 if it is up."""
     why_not: str = ""
-    """Why it cannot vote; empty where it can."""
+    """Why it cannot vote; empty if it can."""
 
 
 class Seat(Record):
-    """A member of etcd."""
+    """An etcd member as seen by the leader."""
 
     node: str
-    """Id of its node."""
     learner: bool
-    """It has a copy and does not vote."""
     started: bool
     away: float
-    """Seconds since it served; 0: it does."""
+    """Time since it last served; 0 if it is serving."""
     gone: bool = False
-    """Its node is no part of the cluster any more, or has lost what it had stored."""
+    """Its node has left the cluster or lost its data."""
     removed: bool = False
-    """Its node was removed from the cluster, and does not answer."""
+    """Its node was removed from the cluster and is unreachable."""
 
     @property
     def up(self) -> bool:
@@ -54,7 +54,7 @@ class Seat(Record):
 
 class Step(Record):
     kind: Literal["found", "add", "start", "promote", "remove", "none"]
-    """found: move the state into an etcd of this node. start: have a member that was added begin."""
+    """found: migrate the state into a local etcd. start: start a member that was added."""
     node: str
     why: str
 
@@ -62,19 +62,19 @@ class Step(Record):
 def next_step(
     own: str, nodes: Sequence[Node], seats: Sequence[Seat], *, wanted: int, even_for: float
 ) -> Step:
-    """The next step of the leader *own*.
+    """Plan the next etcd membership change, for the leader *own*.
 
     Args:
-      nodes: Itself among them, in the order in which they are taken as voters.
-      wanted: Most voters: 1, 3 or 5.
-      even_for: Seconds for which the number of voters has been even.
+      nodes: All nodes including the leader, in order of preference as voters.
+      max_voters: 1, 3 or 5.
+      even_seconds: How long the number of voters has been even.
     """
     if not seats:
         return _begin(own, nodes, wanted)
     seated = {seat.node for seat in seats}
     voters = [seat for seat in seats if not seat.learner]
     if not has_majority(seats):
-        return _none("the voters that answer are no majority")
+        return _none("cannot reach a quorum")
     able = [node.id for node in nodes if not node.why_not and not node.away]
     spare = [node for node in able if node not in seated]
     removal = _removal(own, voters, spare, seats, even_for)
@@ -88,16 +88,16 @@ def next_step(
         if seat.learner:
             return _with_learner(seat, len(voters), goal, spare)
     if len(voters) < goal and spare:
-        return Step("add", spare[0], f"the cluster is to have {goal} voters")
+        return Step("add", spare[0], f"the cluster should have {goal} voters")
     if len(voters) % 2 == 0:
         return _made_odd(own, voters, even_for)
     if len(voters) == 1 and spare and wanted > 1:
-        return Step("add", spare[0], "a copy of the state is to lie on a second node")
+        return Step("add", spare[0], "the cluster state should have a replica on a second node")
     return _none(_why_no_more(nodes, seated, len(voters), wanted))
 
 
 def has_majority(seats: Sequence[Seat]) -> bool:
-    """Whether those that answer can decide."""
+    """Return whether a majority of the voters is up."""
     voters = [seat.up for seat in seats if not seat.learner]
     return 2 * sum(voters) > len(voters)
 
@@ -109,7 +109,7 @@ def _begin(own: str, nodes: Sequence[Node], wanted: int) -> Step:
         if node.id == own and node.why_not:
             return _none(f"{node.name} cannot vote: {node.why_not}")
     if any(node.id != own and not node.away and not node.why_not for node in nodes):
-        return Step("found", own, "there is a second node that can have the state")
+        return Step("found", own, "a second node can replicate the cluster state")
     return _none(_why_no_more(nodes, {own}, 1, 3))
 
 
@@ -124,15 +124,17 @@ def _removal(
         if seat.node == own:
             continue
         if seat.gone:
-            return Step("remove", seat.node, "it left the cluster, or lost what it had stored")
+            return Step("remove", seat.node, "the node left the cluster or lost its data")
         if seat.removed and (
             spare or seat.learner or len(voters) != 3 or seat.away >= REMOVED_KEPT_SECONDS
         ):
-            return Step("remove", seat.node, "it was removed from the cluster")
+            return Step("remove", seat.node, "the node was removed from the cluster")
         if seat.away >= REPLACED_AFTER and (seat.learner or (spare and len(voters) > 1)):
-            return Step("remove", seat.node, f"it has been away for {seat.away:.0f} s")
+            return Step("remove", seat.node, f"the node has been down for {seat.away:.0f} s")
         if seat.learner and seat.away and len(voters) % 2 == 0 and even_for >= EVEN_FOR:
-            return Step("remove", seat.node, "the others wait for it to vote, and it is away")
+            return Step(
+                "remove", seat.node, "the learner is down, leaving an even number of voters"
+            )
     return None
 
 
@@ -146,26 +148,26 @@ def _learners_up(seats: Sequence[Seat]) -> int:
 
 def _with_learner(seat: Seat, voters: int, goal: int, spare: Sequence[str]) -> Step:
     if not seat.up:
-        return _none("the node with a copy of the state does not answer")
+        return _none("the learner is unreachable")
     if not seat.started:
-        return Step("start", seat.node, "it was added and has not begun")
+        return Step("start", seat.node, "the member was added but has not started")
     if voters >= goal:
         return _none("")
-    # An even number is a way station: the one after this is to be there already.
+    # An even number is only transitional, so the following voter must already be available.
     if (voters + 1) % 2 == 0 and not spare:
-        return _none("the next voter has to be at hand first")
-    return Step("promote", seat.node, f"the cluster is to have {goal} voters")
+        return _none("waiting for another eligible node, to keep the number of voters odd")
+    return Step("promote", seat.node, f"the cluster should have {goal} voters")
 
 
 def _made_odd(own: str, voters: Sequence[Seat], even_for: float) -> Step:
     if even_for < EVEN_FOR:
-        return _none(f"{len(voters)} voters wait for the next one")
-    why = f"{len(voters)} voters bear no more losses than one less"
+        return _none(f"{len(voters)} voters; waiting for one more")
+    why = f"{len(voters)} voters tolerate no more failures than one fewer"
     return Step("remove", _least(own, voters), why)
 
 
 def _least(own: str, voters: Sequence[Seat]) -> str:
-    """Which of the *voters* is missed least: one that is away. A majority is up, and stays one."""
+    """Choose the voter to remove: the one down longest, so that the quorum survives."""
     others = [seat for seat in voters if seat.node != own]
     return max(others, key=lambda seat: (seat.away, seat.node)).node
 
@@ -182,11 +184,7 @@ def _none(why: str) -> Step:
 
 
 def loss(seats: Sequence[Seat], names: dict[str, str], others: int) -> str:
-    """A sentence about the effect of losing a node now.
-
-    Args:
-      others: Nodes of the cluster that have no seat.
-    """
+    """Describe, for the operator, what losing a node would do to the quorum."""
 
     def called(seat: Seat) -> str:
         return names.get(seat.node) or seat.node[:8]
@@ -195,26 +193,26 @@ def loss(seats: Sequence[Seat], names: dict[str, str], others: int) -> str:
     up = [seat for seat in voters if seat.up]
     spare = len(up) - (len(voters) // 2 + 1)
     if not voters:
-        return "nobody is known to have the state"
+        return "no node is known to have the cluster state"
     if spare < 0:
         return (
-            f"nothing can be decided now: {len(up)} of {len(voters)} voters answer. Have one of "
+            f"no quorum: {len(up)} of {len(voters)} voters are up. Bring back one of "
             + ", ".join(called(seat) for seat in voters if not seat.up)
-            + " back; if none ever comes back: novacron cluster recover"
+            + "; if they are permanently lost: novacron cluster recover"
         )
     if len(voters) == 1:
         (only,) = voters
-        text = f"without {called(only)} nothing can be decided until it is back"
+        text = f"losing {called(only)} loses the quorum until it returns"
         copies = [called(seat) for seat in seats if seat.learner and seat.up]
         if copies:
-            text += f"; {copies[0]} has a copy of the state"
+            text += f"; {copies[0]} has a replica of the cluster state"
         elif others:
-            text += ", and there is no copy of the state"
+            text += ", and the cluster state has no replica"
         return text if others or copies else "this is the only node"
     if spare == 0:
-        return "any voter that is lost now stops all decisions until one is back"
+        return "losing any more voters loses the quorum until one returns"
     which = "one voter" if spare == 1 else f"{spare} voters"
-    text = f"{which} may be lost, and decisions go on; any other node too"
+    text = f"the quorum survives the loss of {which} and of any non-voters"
     if len(seats) == 3 and others >= 2:
-        text += ". To bear the loss of any two, set dwcp.ass.voters to 5 on all nodes"
+        text += ". To tolerate any two failures, set dwcp.ass.voters to 5 on all nodes"
     return text

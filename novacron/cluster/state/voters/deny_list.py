@@ -1,8 +1,8 @@
-"""The certificates that this node's etcd refuses: revoked ones, and those of nodes that do not hold the state.
+"""The certificates that this node's etcd rejects: revoked ones and those of non-members.
 
-etcd accepts every certificate of the CA on its peer port, which gives full access to the state. It has no
-list of allowed nodes, but it reads a CRL for each connection and does not check who signed it. So voters
-can change without a restart or a new certificate, and older releases need not know.
+etcd accepts any certificate from the CA on its peer port, which gives full access to the state. It
+has no allow list, but it reads a CRL for each connection and does not check who signed it. So
+voters can change without a restart or a new certificate, and older releases need not know.
 """
 
 from __future__ import annotations
@@ -29,10 +29,7 @@ MOST_REMEMBERED: Final = 20_000
 
 
 class DenyList:
-    """
-    Args:
-      directory: etcd's own.
-    """
+    """Maintains the CRL file in etcd's *directory*."""
 
     def __init__(self, directory: Path, data: DataDirectory, security: Security) -> None:
         self.path = directory / "crl.der"
@@ -46,11 +43,11 @@ class DenyList:
         self._mutex = threading.Lock()
 
     def update(self, allowed: Collection[str], known: Mapping[str, str]) -> None:
-        """Write the list if it has changed. Blocks. Raises OSError.
+        """Rewrite etcd's CRL file if it has changed. Blocks. Raises OSError.
 
         Args:
-          allowed: Ids of the nodes that hold the state.
-          known: The node of each serial that the cluster's records or a session show now.
+          allowed: Node ids of the etcd members.
+          known: Node ids by certificate serial, from the cluster's records and current sessions.
         """
         with self._mutex:
             owners = self._remember(known) | self._read_ledger()
@@ -61,7 +58,7 @@ class DenyList:
                 self._written = denied
 
     def _remember(self, known: Mapping[str, str]) -> dict[str, str]:
-        """A certificate stays valid after its node has renewed it or has been removed."""
+        """Record and return all serials seen, as they stay valid after a renewal or removal."""
         if self._seen is None:
             self._seen = {}
             with contextlib.suppress(OSError, ValueError, TypeError):
@@ -82,14 +79,14 @@ class DenyList:
         stamp = documents.stamp(self._ledger.path)
         if stamp != self._ledger_stamp:
             self._ledger_stamp = stamp
-            # Whoever issues certificates reports a damaged ledger.
+            # The issuer reports a corrupt ledger.
             with contextlib.suppress(SecurityError):
                 self._issued = {entry.serial: entry.node_id for entry in self._ledger.read()}
         return self._issued
 
 
 def _crl(serials: Iterable[str]) -> bytes:
-    """In DER: from 3.6 on etcd reads no PEM there, and refuses every peer instead."""
+    """Build a CRL in DER; given PEM, etcd 3.6 and later rejects every peer."""
     from cryptography import x509
     from cryptography.hazmat.primitives import hashes
     from cryptography.hazmat.primitives.asymmetric import ec

@@ -1,7 +1,9 @@
-"""Executes a program that the kernel ends when its parent dies: ``exec_child.py PARENT_PID PROGRAM ARG...``.
+"""Runs a program that is killed when its parent dies: ``exec_child.py PARENT_PID PROGRAM ARG...``
 
-``setpriv --pdeathsig`` does the same, but also calls capset, which a hardened systemd unit forbids. And
-``preexec_fn`` is unsafe in a process with threads. This runs as a script, and imports nothing of NovaCron.
+``setpriv --pdeathsig`` does the same, but also calls capset, which a hardened systemd unit forbids.
+And
+``preexec_fn`` is unsafe in a process with threads. This runs as a script, and imports nothing of
+NovaCron.
 """
 
 from __future__ import annotations
@@ -19,7 +21,7 @@ def main(parent_pid: int, argv: list[str]) -> None:
     if libc.prctl(PR_SET_PDEATHSIG, ctypes.c_ulong(signal.SIGTERM)) != 0:
         sys.exit(f"cannot set the parent-death signal: {os.strerror(ctypes.get_errno())}")
     if os.getppid() != parent_pid:
-        sys.exit(f"the node ended before {argv[0]} was started")
+        sys.exit(f"the node exited before {argv[0]} was started")
     # Python ignores these, and the program would inherit that.
     for number in (signal.SIGPIPE, signal.SIGXFSZ):
         signal.signal(number, signal.SIG_DFL)

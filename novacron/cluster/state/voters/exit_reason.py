@@ -1,4 +1,4 @@
-"""Why etcd exited, in its own words."""
+"""Extracts the reason for etcd's exit from its log."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ MAX_REASON_CHARACTERS: Final = 300
 
 
 def describe_exit(status: int, log: Path, offset: int) -> str:
-    """The exit *status*, with the reason that etcd wrote to *log* behind *offset*. Blocks."""
+    """Describe etcd's exit *status* and the reason it logged after *offset*. Blocks."""
     if status < 0:
-        # What it logged last has nothing to do with a kill.
+        # The last log lines are unrelated to a kill.
         return f"killed by signal {-status}"
     try:
         with log.open("rb") as file:
@@ -28,8 +28,10 @@ def describe_exit(status: int, log: Path, offset: int) -> str:
 
 
 def exit_reason(output: str) -> str:
-    """etcd logs lines of JSON. Only Go's runtime and the parser of flags write plain text, in which the
-    cause comes first and a stack trace or the usage follows."""
+    """Extract the most likely cause of an exit from etcd's log *output*.
+
+    etcd logs JSON lines. Only Go's runtime and the flag parser write plain text, cause first.
+    """
     fatal, plain, errors = "", "", ""
     for line in filter(None, map(str.strip, output.splitlines())):
         record = _record(line)

@@ -1,7 +1,7 @@
-"""Has the right nodes vote: on the node that leads, one change at a time.
+"""Reconciles etcd's membership on the leader, one change at a time.
 
-etcd's own list of members is what counts. Each pass looks at it anew, so whatever was cut short, by a crash
-of the node that led, is gone on with by the next that does.
+etcd's member list is the source of truth. Each pass reads it again, so a new leader resumes
+whatever a crash interrupted.
 """
 
 from __future__ import annotations
@@ -34,19 +34,18 @@ from novacron.network import Network
 logger = logging.getLogger("novacron.state")
 
 KEEPERS: Final = "cluster/keepers"
-"""The key with the ids of the nodes that keep the state; its revision says which list is the newer."""
+"""Holds the node ids of the voters and learners; its revision orders the lists."""
 _COMING: Final = {
-    "found": "the state moves into etcd on {}",
-    "add": "{} gets a copy of the state",
-    "start": "{} gets a copy of the state",
-    "promote": "{} is to vote",
-    "remove": "{} is to keep the state no more",
+    "found": "migrating the cluster state to etcd on {}",
+    "add": "adding {} as a learner",
+    "start": "starting the learner on {}",
+    "promote": "promoting {} to voter",
+    "remove": "removing {} from etcd",
 }
 EVERY: Final = 2.0
 AGAIN: Final = 0.5
-"""Seconds before etcd is asked again for a change that it has put off."""
 MOST_ASKED: Final = 12
-"""Nodes that are asked in each pass whether they could vote, besides those that do."""
+"""Non-members asked in each pass whether they can vote."""
 ANSWER: Final = 40.0
 
 
@@ -55,35 +54,35 @@ class Seats(Protocol):
 
     @property
     def member(self) -> Member | None:
-        """None: the state lies in the node's file."""
+        """The local etcd client; None while the state is in the node's file."""
         ...
 
     @property
     def runs(self) -> bool:
-        """Whether that etcd does."""
+        """Whether the local etcd process is running."""
         ...
 
     @property
     def founds(self) -> bool:
-        """Whether that file is the cluster's, and not of a node that knows no other."""
+        """Whether this node's file holds the cluster's state rather than a standalone one."""
         ...
 
     def about(self) -> About: ...
 
     async def admit(self, node_id: str) -> None:
-        """Let that node's certificate open the peer port."""
+        """Let a new learner connect to this node's etcd peer port."""
         ...
 
     async def found(self) -> None:
-        """Move the state into an etcd of this node."""
+        """Start the first etcd member on this node and migrate the state file into it."""
         ...
 
 
 class Growth:
-    """
+    """Adds, promotes and removes etcd members while this node is the leader.
+
     Args:
-      wanted: Most voters.
-      is_removal_confirmed: Whether a voter vouches for the removal of the node with that id.
+      is_removal_confirmed: Whether a voter has confirmed a node's removal.
     """
 
     def __init__(
@@ -104,15 +103,14 @@ class Growth:
         self._seats = seats
         self._wanted = wanted
         self._served: dict[str, float] = {}
-        """When each node answered last, and when its etcd served last (by ``node`` and ``node/etcd``)."""
+        """When each node last responded (key ``node``) and its etcd last served (``node/etcd``)."""
         self._even_since = 0.0
         self.expelled: set[str] = set()
         """Nodes whose certificate was revoked."""
         self.leads = False
         self.last = Step("none", "", "")
-        """The last step that was chosen, and why."""
         self.coming = ""
-        """The same for people."""
+        """A description of the last step, for operators."""
 
     async def run(self) -> None:
         while True:
@@ -120,12 +118,12 @@ class Growth:
                 done = await self._pass()
             except NovaCronError as exc:
                 done = self.leads = False
-                logger.debug("who votes was not looked at: %s", exc)
+                logger.debug("cannot reconcile the etcd membership: %s", exc)
             if not done:
                 await trio.sleep(EVERY)
 
     async def _pass(self) -> bool:
-        """Whether something was done, so that the next thing may be at hand."""
+        """Make at most one membership change; return whether to check again at once."""
         member = self._seats.member
         rows: list[EtcdSeat] = []
         if member is not None:
@@ -155,7 +153,7 @@ class Growth:
             even_for=self._even_for(seats),
         )
         if step[:2] != self.last[:2] and step.kind != "none":
-            logger.info("voters: %s %s: %s", step.kind, step.node, step.why)
+            logger.info("etcd membership change: %s %s: %s", step.kind, step.node, step.why)
         self.last = step
         self.coming = self._told(step)
         if step.kind == "none":
@@ -163,8 +161,8 @@ class Growth:
         try:
             await self._do(step, member, rows, said)
         except VoterRefusedError as exc:
-            # It has not caught up, or the last change is too recent: etcd takes it some seconds later.
-            self.coming = f"{self._told(step)}; etcd puts that off: {exc.why}"
+            # The learner is behind or the last change is too recent; etcd accepts it shortly.
+            self.coming = f"{self._told(step)}; deferred by etcd: {exc.why}"
             await trio.sleep(AGAIN)
         return True
 
@@ -174,10 +172,10 @@ class Growth:
         name = self._network.members.name_of(step.node)
         return f"{_COMING[step.kind].format(name)}: {step.why}"
 
-    # --- What is known -----------------------------------------------------------------------------
+    # --- Observation - -----------------------------------------------------------------------------
 
     async def _survey(self, rows: list[EtcdSeat]) -> dict[str, About]:
-        """Current reports of the members, and of some other nodes."""
+        """Fetch status reports from the members and some candidate nodes."""
         said = {self._own: self._seats.about()}
         seated = [row.name for row in rows if row.name]
         others = [row["node_id"] for row in self._network.nodes()[1:]]
@@ -198,7 +196,7 @@ class Growth:
             for node in {*seated, *spare} - {self._own}:
                 nursery.start_soon(ask, node)
         now = trio.current_time()
-        # One that has joined anew is served again.
+        # A node that has joined again is no longer expelled.
         self.expelled -= said.keys()
         for node, about in said.items():
             self._served[node] = now
@@ -217,11 +215,11 @@ class Growth:
             node, name = row["node_id"], row["name"] or row["node_id"][:8]
             about = said.get(node)
             if about is None:
-                found.append(Node(node, name, self._away(node), "it does not answer"))
+                found.append(Node(node, name, self._away(node), "the node is unreachable"))
                 continue
             why = about.why_not
             if not why and _minor(about.version) < newest:
-                why = f"its etcd {about.version} is older than that of others"
+                why = f"etcd {about.version} is older than on the other nodes"
             found.append(Node(node, name, 0.0, why))
         return found
 
@@ -235,7 +233,7 @@ class Growth:
         if node == self._own:
             away, started, gone = 0.0, True, False
         elif row.learner:
-            # It serves nobody before it has caught up, and catches up by itself.
+            # A learner does not serve until it has caught up, which it does by itself.
             away = 0.0 if about is not None else self._away(node)
         else:
             away = 0.0 if about and about.state == "serves" else self._away(f"{node}/etcd")
@@ -248,7 +246,7 @@ class Growth:
         return Seat(node, row.learner, started or bool(row.name), away, gone, removed)
 
     def _has_heir(self, row: EtcdSeat) -> bool:
-        """Whether another node is connected from that member's IP address, as after a reinstallation."""
+        """Return whether another node connects from the member's IP, as after a reinstall."""
         host = host_of(row.peer_url.removeprefix("https://"))
         return any(
             session.node_id != row.name and host_of(session.stream.peer_address) == host
@@ -263,7 +261,7 @@ class Growth:
         return now - (self._even_since or now)
 
     async def _publish(self, seats: list[Seat]) -> None:
-        """Tell all nodes whom to ask, once that has changed."""
+        """Store the voter list if it has changed, and announce it to all nodes."""
         nodes = tuple(sorted(seat.node for seat in seats if seat.started and not seat.learner))
         copies = tuple(sorted(seat.node for seat in seats if seat.started and seat.learner))
         value = json.dumps([nodes, copies]).encode()
@@ -274,7 +272,7 @@ class Growth:
             revision = await self._store.put(KEEPERS, value)
         await self._keepers.announce(revision, nodes, copies)
 
-    # --- What is done ------------------------------------------------------------------------------
+    # --- Actions ---- ------------------------------------------------------------------------------
 
     async def _do(
         self, step: Step, member: Member | None, rows: list[EtcdSeat], said: dict[str, About]
@@ -302,8 +300,10 @@ class Growth:
                 try:
                     await self._tell(step.node, None)
                 except NovaCronError as exc:
-                    # It finds out by the list of those that keep the state.
-                    logger.info("node %s does not hear that it has no seat: %s", step.node, exc)
+                    # The node learns it from the voter list instead.
+                    logger.info(
+                        "cannot notify node %s of its removal from etcd: %s", step.node, exc
+                    )
 
     async def _tell(self, node: str, seating: Seating | None) -> None:
         session = self._network.session(node) or await self._network.reach(node)

@@ -1,4 +1,4 @@
-"""The state's way from a node's file into its etcd."""
+"""Migrates the cluster state from a node's file into its etcd."""
 
 from __future__ import annotations
 
@@ -14,10 +14,9 @@ BATCH_KEYS: Final = 64
 
 
 async def move(state: EmbeddedState, member: Member) -> None:
-    """Copy all of *state*, which nothing changes meanwhile, into the empty etcd of *member*.
+    """Copy the frozen *state* into the empty etcd of *member*.
 
-    The epoch comes last, and without it etcd has no state: one that was half filled is never taken for
-    whole.
+    The epoch is written last, so a partial copy is never mistaken for a complete state.
     """
     after = ""
     while True:
@@ -31,7 +30,7 @@ async def move(state: EmbeddedState, member: Member) -> None:
 
 
 async def fill(member: Member, entries: Sequence[tuple[str, bytes]]) -> None:
-    """Put the keys and values of *entries* into an etcd that has no state yet."""
+    """Write *entries* into an etcd that holds no state yet."""
     for batch in _batches(entries):
         puts = [
             {"request_put": {"key": text(KEYS + key), "value": text(value)}} for key, value in batch

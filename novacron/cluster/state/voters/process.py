@@ -1,8 +1,7 @@
-"""This node's etcd: a child that ends with the node, and is started again when it ends by itself.
+"""Supervises this node's etcd: a child process that dies with the node and restarts on exit.
 
-Its clients come over a Unix socket that only this node's user can open, so it needs no users of its own and
-no port but the one for the other members; there it shows the node's certificate, and accepts only the
-other nodes that hold the state.
+Clients connect over a Unix socket that only the node's user can open, so etcd needs no users and
+only its peer port. There it presents the node's certificate and accepts only other members.
 """
 
 from __future__ import annotations
@@ -36,33 +35,32 @@ from novacron.security import Security
 logger = logging.getLogger("novacron.state")
 
 PACKAGE: Final = "etcd-server"
-"""Debian's name for it."""
 QUOTA: Final = 2 * 1024**3
 STARTED_WITHIN: Final = 30.0
 LONGEST_PAUSE: Final = 30.0
 STOPPED_WITHIN: Final = 4.0
 LOG_BYTES: Final = 4 * 1024**2
 STABLE_AFTER_SECONDS: Final = 5.0
-"""An etcd that has run this long has got over its last failure."""
+"""After this much uptime, etcd's last failure is cleared."""
 _EXEC_CHILD: Final = Path(__file__).with_name("exec_child.py")
 _STALE_LOG: Final = "Was the raft log corrupted, truncated, or lost?"
-"""etcd's last words when the leader counts on entries that it does not have."""
+"""etcd's panic message when the leader expects entries that it lacks."""
 STALE_AFTER_EXITS: Final = 3
-"""In a row. A leader that lasts so long has a quorum without this member."""
+"""Consecutive exits. A leader that lasts this long has a quorum without this member."""
 _SOCKET: Final = "client:1"
-"""etcd 3.4 takes no path: it makes a file of this name in the directory where it runs."""
+"""etcd 3.4 accepts no path, and creates a socket of this name in its working directory."""
 
 
 class Proxy(Record):
-    """Through which etcd connects to the other members."""
+    """An HTTPS proxy through which etcd connects to the other members."""
 
     url: str
     authority: bytes
-    """PEM; it issues the certificates that the proxy shows."""
+    """The CA (PEM) that issues the proxy's certificates."""
 
 
 class Files(Record):
-    """The certificates that etcd presents and trusts; it reads the first two anew by itself."""
+    """etcd's TLS configuration; it reloads only the certificate and key by itself."""
 
     certificate: str
     private_key: str
@@ -72,10 +70,7 @@ class Files(Record):
 
 
 class Voter:
-    """
-    Args:
-      update_deny_list: Called before each start, in a worker thread.
-    """
+    """Supervises the local etcd. *update_deny_list* runs in a thread before each start."""
 
     def __init__(
         self,
@@ -87,7 +82,7 @@ class Voter:
         self.directory = directory = data.state / "etcd"
         self.deny_list = DenyList(directory, data, security)
         self.proxy: Proxy | None = None
-        """For the next start."""
+        """Takes effect at the next start."""
         self._update_deny_list = update_deny_list
         self._woken = trio.Event()
         self.member = Member(Address(f"unix:{directory / _SOCKET}"))
@@ -106,7 +101,7 @@ class Voter:
 
     @property
     def seating(self) -> Seating | None:
-        """The settings that this node became a member with; None: it keeps no state. Blocks for a moment."""
+        """This node's etcd member settings, or None if it is not a member. Blocks briefly."""
         try:
             return Seating._read(json.loads(self._place.read_bytes()))
         except FileNotFoundError:
@@ -126,8 +121,7 @@ class Voter:
 
     @property
     def lost(self) -> bool:
-        """Whether what it had stored is gone. A voter that began again with nothing would break its
-        word to the others, who count on what it had confirmed."""
+        """Whether etcd's data is gone; restarting empty would lose acknowledged writes."""
         return self._begun.exists() and not self.has_data
 
     @property
@@ -139,24 +133,23 @@ class Voter:
         return self.running and self._files is not None and self._files.proxy is not None
 
     def note_begun(self) -> None:
-        """It serves: from now on what it has stored must be there. Blocks for a moment."""
+        """Record that etcd has served, so that its data must exist from now on. Blocks briefly."""
         if not self._begun.exists():
             self._begun.touch()
 
     async def seat(self, seating: Seating) -> None:
-        """Forget what is there, and be the member that *seating* describes from now on."""
+        """Stop etcd, delete its data and configure it as a new member."""
         await self.stop()
         await trio.to_thread.run_sync(self._prepare, seating)
 
     async def unseat(self) -> None:
-        """Keep no state any more. Harmless when repeated."""
+        """Stop etcd and delete its data. Idempotent."""
         await self.stop()
         self._failure = ""
         await trio.to_thread.run_sync(lambda: shutil.rmtree(self.directory, ignore_errors=True))
 
     async def run(self, *, alone: bool = False) -> None:
-        """Keep it running until :meth:`stop`. *alone*: it forgets all other members, and takes what it has
-        stored for confirmed."""
+        """Run and restart etcd until :meth:`stop`; *alone* forces a new one-member cluster."""
         if self.seating is None or not self._ended.is_set():
             return
         self._stopping, self._ended = trio.Event(), trio.Event()
@@ -165,7 +158,7 @@ class Voter:
             while not self._stopping.is_set():
                 began, self._woken = trio.current_time(), trio.Event()
                 try:
-                    # Takes a thread for as long as etcd lives, see _live.
+                    # Occupies a thread for etcd's lifetime; see _run_process.
                     said = await trio.to_thread.run_sync(self._live, alone, limiter=_THREADS)
                 except (OSError, StateError) as exc:
                     said = str(exc)
@@ -180,12 +173,14 @@ class Voter:
                     self._again = False
                     continue
                 self._failure = said
-                logger.warning("etcd of this node has ended (%s) and is started again", said)
+                logger.warning("the local etcd exited (%s); restarting it", said)
                 if trio.current_time() - began > LONGEST_PAUSE:
                     pause, stale_exits = 0.5, 0
                 stale_exits = stale_exits + 1 if _STALE_LOG in said else 0
                 if stale_exits == STALE_AFTER_EXITS:
-                    logger.warning("etcd's data is from a backup: this node gets a new copy")
+                    logger.warning(
+                        "etcd's data is from a backup; discarding it to resync from the leader"
+                    )
                     await trio.to_thread.run_sync(self._discard_data)
                 with trio.move_on_after(pause):
                     await self._woken.wait()
@@ -194,7 +189,7 @@ class Voter:
             self._ended.set()
 
     async def stop(self) -> None:
-        """Let it hand over what it leads, and end it. Harmless when repeated."""
+        """Stop etcd gracefully, killing it after a timeout. Idempotent."""
         self._stopping.set()
         self._woken.set()
         with trio.CancelScope(shield=True):
@@ -206,21 +201,17 @@ class Voter:
             await self._ended.wait()
 
     async def note(self, seating: Seating) -> None:
-        """Go by *seating* at the next start, and keep what is stored."""
+        """Save the member settings for etcd's next start, keeping its data."""
         await trio.to_thread.run_sync(self._write, seating)
 
     def restart(self) -> None:
-        """Have it start anew with what has changed on the disk."""
+        """Restart etcd so that it picks up changed files."""
         self._again = self.running
         self._woken.set()
         self._signal(signal.SIGTERM)
 
     async def wait_started(self) -> None:
-        """Return when it answers.
-
-        Raises:
-          VoterError: it does not, in time.
-        """
+        """Wait until the local etcd responds; raise VoterError on a timeout."""
         with trio.move_on_after(STARTED_WITHIN):
             while True:
                 with contextlib.suppress(StateError):
@@ -228,8 +219,8 @@ class Voter:
                         return
                 await trio.sleep(0.02)
         raise VoterError(
-            "etcd of this node does not answer",
-            why=self.failure or f"it was started {STARTED_WITHIN:.0f} s ago",
+            "the local etcd is not responding",
+            why=self.failure or f"timed out {STARTED_WITHIN:.0f} s after starting it",
             remedy=f"see {self._log}",
         )
 
@@ -242,8 +233,7 @@ class Voter:
         return any(pem.strip() not in self._files.authorities for pem in wanted)
 
     def outdated(self) -> float:
-        """For how many seconds it has trusted others than the node does: it reads that only when it starts.
-        Blocks for a moment."""
+        """Return how long etcd has been running with an outdated CA bundle or proxy."""
         if self._files is None or self._files == self._present_files():
             self._outdated_since = None
             return 0.0
@@ -253,13 +243,13 @@ class Voter:
         return now - self._outdated_since
 
     def trim_log(self) -> None:
-        """Keep its log from growing for ever. Blocks."""
+        """Rotate etcd's log if it is too large. Blocks."""
         with contextlib.suppress(OSError):
             if self._log.stat().st_size > LOG_BYTES:
                 # A full disk has no room for the copy.
                 with contextlib.suppress(OSError):
                     shutil.copyfile(self._log, self._log.with_suffix(".old"))
-                # It appends: what it says from now on begins the file.
+                # etcd appends, so it continues at the start of the file.
                 os.truncate(self._log, 0)
 
     # --- In a worker thread ------------------------------------------------------------------------
@@ -282,22 +272,24 @@ class Voter:
         write_durably(self._place, json.dumps(seating._asdict()).encode())
 
     def _discard_data(self) -> None:
-        """The leader replaces a member that is :attr:`lost`."""
+        """Delete etcd's data, so that the leader replaces this member."""
         with contextlib.suppress(OSError):
             self.note_begun()
             shutil.rmtree(self.directory / "data")
 
     def _live(self, alone: bool) -> str:
-        """Run etcd until it ends; how it did. The kernel ends it with the thread that has
-        started it, and so with the node, however that ends."""
+        """Run etcd until it exits and return the reason.
+
+        The kernel terminates etcd when this thread ends, and so however the node ends.
+        """
         seating = self.seating
         if seating is None:
-            return "this node holds the shared state no more"
+            return "this node is no longer an etcd member"
         if self.lost:
             raise VoterError(
-                "etcd of this node is not started",
-                why="what it had stored is gone, and it would vote as if it had never confirmed it",
-                remedy="wait: the other voters take it out, and give it a copy",
+                "refusing to start etcd on this node",
+                why="its data is missing, so it could vote against writes that it has acknowledged",
+                remedy="wait for the other voters to remove this member and add it again",
             )
         program = shutil.which("etcd")
         if program is None:
@@ -372,18 +364,18 @@ class Voter:
         )
 
     def _signal(self, number: int) -> None:
-        # The thread that waits for it has not returned, so the number is nobody else's.
+        # The waiting thread has not returned, so the PID has not been reused.
         if self._pid is not None:
             with contextlib.suppress(ProcessLookupError):
                 os.kill(self._pid, number)
 
 
 _THREADS: Final = trio.CapacityLimiter(64)
-"""Not the one of all others: these threads are taken for as long as the node runs."""
+"""A separate limiter, since these threads are held for as long as the node runs."""
 
 
 def guarded(argv: list[str]) -> list[str]:
-    """The command that runs *argv* so that it ends with the thread that starts it."""
+    """Wrap *argv* so that the process is terminated when the thread that starts it ends."""
     return [sys.executable, "-I", "-S", str(_EXEC_CHILD), str(os.getpid()), *argv]
 
 
@@ -391,12 +383,12 @@ def missing() -> VoterError:
     return VoterError(
         "this node cannot vote",
         why="etcd is not installed",
-        remedy=f"install it (Debian: apt-get install {PACKAGE}; its own service may stay off)",
+        remedy=f"install etcd (Debian: apt-get install {PACKAGE}; its own service can stay disabled)",
     )
 
 
 def only_certificates(data: bytes) -> bytes:
-    """etcd takes every block of a PEM file for a certificate."""
+    """Keep only the certificates in PEM *data*, since etcd treats every block as one."""
     end = b"-----END CERTIFICATE-----"
     parts = data.split(b"-----BEGIN CERTIFICATE-----")[1:]
     return b"".join(

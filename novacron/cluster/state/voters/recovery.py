@@ -1,7 +1,6 @@
-"""Goes on with what this node has of the state, where the other voters never come back.
+"""Recovers from a permanent loss of quorum, using this node's copy of the state.
 
-It is a person's decision: a majority that runs elsewhere, cut off from here, would go on as well, and there
-would be two states. So nothing here is done by itself.
+This is never automatic: a partitioned majority would keep running too, causing a split brain.
 """
 
 from __future__ import annotations
@@ -28,29 +27,29 @@ REACHED_WITHIN: Final = 3.0
 
 
 async def recover(service: Service, *, others_stay_off: bool) -> None:
-    """Have this node be the only one that keeps the state; others come to it as to a first one.
+    """Make this node the only voter; the others then rejoin as they would a new cluster.
 
     Raises:
-      VoterRefusedError: that would put the state at risk, or is not needed.
+      VoterRefusedError: recovery is unsafe or unnecessary.
       VoterError: etcd does not start.
     """
     keepers = service.keepers.current
     if keepers is None or keepers.engine != "etcd" or service.voter.seating is None:
         raise VoterRefusedError(
-            "this node cannot go on alone",
-            why="it has no copy of the shared state",
-            remedy="do this on a node that `novacron cluster status` lists as voter or copy; if none has the state any more, add --start-over",
+            "cannot recover the cluster on this node",
+            why="it has no copy of the cluster state",
+            remedy="run this on a node that `novacron cluster status` lists as voter or copy; if no node has the state, add --start-over",
         )
     others = [node for node in (*keepers.nodes, *keepers.copies) if node != service.node_id]
     await _check_others(service, [node for node in others if node in keepers.nodes])
     if not others_stay_off:
         names = ", ".join(service.name_of(node) for node in others)
         raise VoterRefusedError(
-            "this node does not go on alone yet",
-            why=f"if {names} run on somewhere, cut off from here, there would be two states",
-            remedy="make sure that they are off, and say so: --others-stay-off",
+            "cluster recovery needs confirmation",
+            why=f"if {names} are unreachable but still running, the cluster would split in two",
+            remedy="make sure that they are off, then add --others-stay-off",
         )
-    logger.warning("this node goes on alone with what it has of the shared state")
+    logger.warning("recovering the cluster from this node's copy of the state")
     if service.node_id in keepers.nodes:
         # As the new leader it would publish a list that does not replace the old state.
         async with service.growth_paused():
@@ -63,15 +62,14 @@ async def _check_others(service: Service, voters: list[str]) -> None:
     for node, about in (await service.keepers.survey(voters)).items():
         if about.state != "down":
             raise VoterRefusedError(
-                "this node does not go on alone",
-                why=f"the voter on {service.name_of(node)} runs",
-                remedy="have more voters back; where they are lost, stop that node first: it gets "
-                "a new copy when it is started again",
+                "refusing to recover the cluster",
+                why=f"the voter on {service.name_of(node)} is still running",
+                remedy="bring more voters back; if they are lost, stop that node first: it resyncs when it is started again",
             )
 
 
 async def _force(service: Service, keepers: Keepers) -> None:
-    """etcd takes all it had stored for confirmed, and itself for the only member."""
+    """Restart etcd as a one-member cluster from its own data, in a new epoch."""
     voter = service.voter
     await service.restart_voter(alone=True)
     _, stored = await EtcdEngine(voter.member).get(PROBE, eventual=True)
@@ -82,14 +80,14 @@ async def _force(service: Service, keepers: Keepers) -> None:
 
 
 async def _take_copy(service: Service, keepers: Keepers) -> None:
-    """A member that never voted cannot lead: what it has goes into a new state in this node's file."""
+    """Copy a learner's data into a new local state file, since a learner cannot lead."""
     try:
         with trio.fail_after(REACHED_WITHIN):
             await service.voter.member.standing()
     except (StateError, trio.TooSlowError):
         raise VoterRefusedError(
-            "this node cannot go on alone",
-            why="its etcd was restarted without a voter, and does not give its copy out",
+            "cannot recover the cluster on this node",
+            why="its etcd learner restarted without a voter and cannot serve its data",
             remedy="add --start-over, which keeps the records that this node has",
         ) from None
     entries = await read_copy(service.voter.member)

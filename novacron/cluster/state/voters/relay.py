@@ -1,12 +1,14 @@
-"""Lets this node's etcd reach members at their new addresses, while it still knows only the old ones.
+"""Relays the local etcd's traffic to members whose new addresses it does not know yet.
 
 etcd changes a member's address through Raft, so it needs a quorum to learn where the quorum is.
-``--force-new-cluster`` would break that circle, but it discards the entries that a member does not yet know
-to be committed, and the last acknowledged writes may be among them. Instead, etcd gets this relay as its
+``--force-new-cluster`` would break that circle, but it discards the entries that a member does not
+yet know
+to be committed, and the last acknowledged writes may be among them. Instead, etcd gets this relay
+as its
 HTTPS proxy, and Raft stays in charge.
 
-etcd expects a certificate for the old address. The relay makes one from a throw-away CA that only this
-node's etcd trusts, and shows the node's own certificate to the member.
+etcd expects a certificate for the old address. The relay issues one from a throw-away CA that only
+the local etcd trusts, and presents the node's own certificate to the member.
 """
 
 from __future__ import annotations
@@ -39,14 +41,11 @@ _BROKEN: Final = (OSError, trio.BrokenResourceError, trio.ClosedResourceError)
 
 
 class Relay:
-    """
-    Args:
-      directory: Only this node's user can read it.
-    """
+    """An HTTPS proxy for the local etcd. Only the node's user may be able to read *directory*."""
 
     def __init__(self, security: Security, node_id: str, directory: Path) -> None:
         self.routes: dict[str, str] = {}
-        """From the ``host:port`` that etcd asks for to the one where that member listens."""
+        """Maps the ``host:port`` that etcd requests to the member's current one."""
         self._security = security
         self._node_id = node_id
         self._directory = directory
@@ -58,7 +57,7 @@ class Relay:
         self._connections = 0
 
     async def run(self, *, task_status: trio.TaskStatus[str]) -> None:
-        """Serve until cancelled. Starts with the proxy's URL."""
+        """Serve until cancelled, reporting the proxy's URL through *task_status*."""
         listeners = await trio.open_tcp_listeners(0, host="127.0.0.1")
         task_status.started(f"http://127.0.0.1:{listeners[0].socket.getsockname()[1]}")
         await trio.serve_listeners(self._serve, listeners)
@@ -69,7 +68,7 @@ class Relay:
             if self._connections <= MOST_CONNECTIONS:
                 await self._relay(stream)
         except (*_BROKEN, trio.TooSlowError, NovaCronError, ValueError) as exc:
-            logger.debug("etcd's connection is not relayed: %r", exc)
+            logger.debug("cannot relay an etcd connection: %r", exc)
         finally:
             self._connections -= 1
 
@@ -79,7 +78,7 @@ class Relay:
             if asked not in self.routes:
                 return
             host, port = split_address(self.routes[asked])
-            # Before any TLS: etcd asks for a member that is down many times a second.
+            # Connect before any TLS work: etcd retries a down member many times a second.
             connection = await trio.open_tcp_stream(host, port)
         async with connection:
             with trio.fail_after(CONNECT_SECONDS):
@@ -97,7 +96,7 @@ class Relay:
                 nursery.start_soon(_copy, member, local, nursery.cancel_scope)
 
     async def _both_contexts(self, host: str) -> tuple[ssl.SSLContext, ssl.SSLContext]:
-        """Towards this node's etcd, and towards the member. Making them costs more than a handshake."""
+        """Return the cached TLS contexts for the local etcd and for the remote member."""
         key = host, self._security.certificates.material.digest
         async with self._making:
             if key not in self._contexts:
@@ -108,7 +107,7 @@ class Relay:
         return self._contexts[key]
 
     def _context(self, host: str) -> ssl.SSLContext:
-        """To stand in for the member at *host*. Blocks."""
+        """Build a TLS server context that stands in for the member at *host*. Blocks."""
         key = inspection.new_key()
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.verify_mode = ssl.CERT_REQUIRED
@@ -120,7 +119,7 @@ class Relay:
         return context
 
     def _certify(self, key: ec.EllipticCurvePrivateKey, host: str | None) -> bytes:
-        """A certificate for the address *host*; None: that of the throw-away CA."""
+        """Issue a certificate for *host*, or the throw-away CA's own if *host* is None."""
         now = datetime.now(UTC)
         builder = (
             x509.CertificateBuilder()
@@ -140,7 +139,7 @@ class Relay:
 
 
 def member_context(security: Security) -> ssl.SSLContext:
-    """For the peer port of an etcd. Unlike nodes, etcd 3.4 speaks no TLS 1.3. Blocks."""
+    """Build a TLS client context for etcd's peer port; etcd 3.4 lacks TLS 1.3. Blocks."""
     material = security.certificates.material
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.load_verify_locations(material.authority)
@@ -153,7 +152,7 @@ def _name(text: str) -> x509.Name:
 
 
 async def _read_target(stream: trio.SocketStream) -> str:
-    """The ``host:port`` of a CONNECT request. Raises ValueError."""
+    """Read an HTTP CONNECT request and return its ``host:port``. Raises ValueError."""
     request = b""
     while not request.endswith(b"\r\n\r\n"):
         part = await stream.receive_some(MOST_REQUEST_BYTES)
@@ -162,7 +161,7 @@ async def _read_target(stream: trio.SocketStream) -> str:
             raise ValueError("the request is incomplete or too long")
     method, target, _ = request.decode("ascii").split(" ", 2)
     if method != "CONNECT":
-        raise ValueError("the request is no CONNECT")
+        raise ValueError("expected a CONNECT request")
     return target
 
 

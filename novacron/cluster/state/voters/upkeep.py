@@ -1,4 +1,4 @@
-"""Keeps this node's etcd well: room in its database, and up to date about whom it trusts."""
+"""Maintains the local etcd: reclaims database space and picks up CA changes."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from novacron.cluster.state.voters.process import Voter
 logger = logging.getLogger("novacron.state")
 
 TURN: Final = 6.0
-"""Seconds in which a member is started anew and has caught up."""
+"""Long enough for a member to restart and catch up."""
 
 
 async def look_after(voter: Voter, standing: Standing) -> None:
-    """Raises StateError: etcd does not do what it is asked for."""
+    """Reclaim the local etcd's space and rotate its log, if needed. Raises StateError."""
     voter.note_begun()
     if not standing.learner:
         await make_room(voter.member, standing)
@@ -27,24 +27,23 @@ async def look_after(voter: Voter, standing: Standing) -> None:
 
 
 async def restart_if_outdated(voter: Voter, turn: int) -> None:
-    """Asks etcd nothing: one that does not trust the new CA has no quorum, and does not answer.
+    """Restart etcd if its CA bundle or proxy changed, staggered by the voter's *position*.
 
-    Args:
-      turn: Of this node among the voters, from 0 on: they are not started anew at the same time.
+    Does not query etcd, which cannot respond while it distrusts the new CA.
     """
     if await trio.to_thread.run_sync(voter.outdated) > turn * TURN:
         logger.info(
-            "restarting this node's etcd: the CA bundle changed, or it needs no relay any more"
+            "restarting the local etcd: the CA bundle changed, or the relay is no longer needed"
         )
         voter.restart()
 
 
 async def make_room(member: Member, standing: Standing) -> None:
-    """Where the quota was reached etcd takes no changes any more, until somebody does this."""
+    """Compact and defragment etcd after a NOSPACE alarm, so that it accepts writes again."""
     for alarm in await member.alarms():
         if alarm.kind == "NOSPACE" and alarm.member == standing.id:
-            logger.warning("the shared state has no room: what was replaced is removed")
-            # Whoever watches from before it lists anew.
+            logger.warning("etcd is out of space; compacting and defragmenting")
+            # Watchers of older revisions will list again.
             with contextlib.suppress(StateCompactedError):
                 await member.compact(standing.revision)
             await member.defragment()
