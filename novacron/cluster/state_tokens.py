@@ -1,7 +1,7 @@
-"""Cluster tokens in the shared state, for clusters without PostgreSQL.
+"""Cluster tokens stored in the cluster state, for clusters without PostgreSQL.
 
-Every node checks them against its copy of the collection, so they work without a quorum. The price is
-that a node which is cut off accepts a revoked token until it reaches a voter again.
+Each node checks them against its local replica, so they work without a quorum. In exchange, a
+partitioned node accepts a revoked token until it reaches a voter again.
 """
 
 from __future__ import annotations
@@ -33,9 +33,9 @@ if TYPE_CHECKING:
     from novacron.cluster.state.component import State
 
 TOKEN_LIMIT: Final = 1000
-"""Usable tokens. Every node holds all of them."""
+"""Counts valid tokens only. Every node holds all of them."""
 LOOKUP_TIMEOUT_SECONDS: Final = 2.0
-"""A call waits this long for the state before it is known whose call it is."""
+"""How long an unauthenticated request may wait for the cluster state."""
 PURGED_PER_CREATE: Final = 50
 _SHA256: Final = "^[0-9a-f]{64}$"
 
@@ -80,22 +80,22 @@ API_TOKENS: Final = Collection("api-tokens", TokenRecord, voters_only=True)
 
 
 class StateTokens:
-    """Only :meth:`create` starts the state on a node that knows no other.
+    """API tokens in the cluster state; only :meth:`create` starts it on a standalone node.
 
-    Changes raise VoterRequiredError on a node that does not vote, and StateError without a quorum.
+    Changes raise VoterRequiredError on a non-voter, and StateError without a quorum.
     """
 
     def __init__(self, state: State, *, now: Callable[[], float] = time.time) -> None:
         self._state = state
         self._now = now
-        self._lookups = LookupLimit("the shared state")
+        self._lookups = LookupLimit("the cluster state")
         self._synchronize_until: float | None = None
 
     async def authenticate(self, secret: str, source: str) -> Principal | None:
-        """The holder of *secret*; None if the token is unknown, has expired or was revoked.
+        """Return the principal for *secret*, or None if it is unknown, expired or revoked.
 
         Raises:
-          ClusterTokensUnavailableError: the local copy lacks the token, and there is no quorum.
+          ClusterTokensUnavailableError: the local replica lacks the token, and there is no quorum.
           LookupsLimitedError: the address *source* has presented too many unknown tokens.
         """
         id = token_policy.split_token(secret, STATE_PREFIX)
@@ -109,7 +109,7 @@ class StateTokens:
             try:
                 record = await self._read_through(collections, id, source)
             except (ClusterTokensUnavailableError, LookupsLimitedError):
-                # A replaced secret must be refused all the same: only a refusal ends its streams.
+                # Still reject a replaced secret: only a rejection ends its open streams.
                 if record is None:
                     raise
         return token_policy.verify(
@@ -123,7 +123,7 @@ class StateTokens:
         if collections is None:
             raise ClusterTokensUnavailableError(
                 "cannot read the cluster's tokens yet",
-                why="this node has not opened the shared state",
+                why="this node has not opened the cluster state",
                 remedy="try again in a few seconds, or use one of the node's own tokens",
             )
         if not collections.synchronized.is_set():
@@ -143,13 +143,13 @@ class StateTokens:
             except StateError as exc:
                 raise ClusterTokensUnavailableError(
                     "cannot check the cluster token now",
-                    why=f"this node does not know it, and cannot ask a quorum ({exc.why})",
+                    why=f"the token is unknown to this node, which cannot reach a quorum ({exc.why})",
                     remedy="try another node, or use one of this node's own tokens",
                 ) from exc
         return record
 
     async def list(self) -> list[dict[str, Any]]:
-        """Every token of the local copy, oldest first, those that were revoked lately included."""
+        """List the tokens in the local replica, oldest first, including recently revoked ones."""
         if self._state.is_standalone:
             return []
         records = (await self._collections()).view(API_TOKENS)
@@ -160,7 +160,7 @@ class StateTokens:
         ]
 
     async def has(self, id: str) -> bool:
-        """Whether the local copy has the token *id*."""
+        """Return whether the local replica has the token *id*."""
         return not self._state.is_standalone and id in (await self._collections()).view(API_TOKENS)
 
     async def create(
@@ -172,7 +172,7 @@ class StateTokens:
         *,
         created_by: str,
     ) -> CreatedToken:
-        """Raises TokenInvalidError and TokenLimitError as for a node's own tokens."""
+        """Create a cluster token. Raises TokenInvalidError or TokenLimitError."""
         now = self._now()
         token, created = token_policy.new_token(STATE_PREFIX, name, role, ttl, resources, now)
         collections = await self._on_voter("create a cluster token")
@@ -180,7 +180,7 @@ class StateTokens:
         if sum(now < record.ends for record in records.values()) >= TOKEN_LIMIT:
             raise TokenLimitError(
                 "cannot create a cluster token",
-                why=f"the cluster has {TOKEN_LIMIT} usable ones already",
+                why=f"the cluster already has {TOKEN_LIMIT} valid tokens",
                 remedy="revoke some with `novacron token revoke --cluster`",
             )
         record = TokenRecord(
@@ -212,7 +212,7 @@ class StateTokens:
         return attempts[-1]
 
     async def revoke(self, id: str) -> None:
-        """Make a token invalid; twice is harmless. Raises TokenNotFoundError if there is none."""
+        """Revoke a token. Idempotent. Raises TokenNotFoundError."""
 
         def revoked(record: TokenRecord) -> TokenRecord:
             return record.model_copy(update={"revoked": record.revoked or self._now()})
@@ -224,7 +224,7 @@ class StateTokens:
     ) -> None:
         not_found = TokenNotFoundError(
             f"cannot {verb} the token {id[:32]!r}",
-            why="neither this node nor the cluster has one with this id",
+            why="no node or cluster token has that id",
             remedy="list them with `novacron token list --cluster`",
         )
 
@@ -233,7 +233,7 @@ class StateTokens:
                 raise not_found
             return change(record)
 
-        # A voter asks the state: the token may be newer than its copy.
+        # A voter reads the cluster state, since the token may be newer than its replica.
         if self._state.is_standalone or not (
             await self.has(id) or (await self._collections()).is_voter()
         ):

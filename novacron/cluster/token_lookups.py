@@ -1,4 +1,4 @@
-"""Limits on looking up cluster tokens, so that guessing cannot load the database or the voters."""
+"""Rate limits on token lookups, so that guessing cannot overload the database or the voters."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from novacron.rates import Buckets, address_key
 
 LOOKUP_RATE: Final = 20.0
 LOOKUP_BURST: Final = 100
-"""Lookups a second, and at once, for each address. A working client needs far fewer."""
+"""Rate and burst are per address. A normal client needs far fewer."""
 LOOKUPS_AT_ONCE: Final = 32
-"""Lookups of this node under way; more are told to come back rather than pile up behind a slow store."""
+"""Per node; further lookups are rejected rather than queued behind a slow store."""
 
 CHECKS: Final = Counter(
     "novacron_cluster_token_checks_total",
-    "Cluster tokens that were presented, by outcome.",
+    "Cluster token checks, by outcome.",
     ("outcome",),
 )
 
@@ -31,16 +31,13 @@ class ClusterTokensUnavailableError(ApiError, UnavailableError):
 
 
 class LookupsLimitedError(RateLimitedError):
-    """An address presents more tokens that nobody knows than a client would."""
+    """An address has presented too many unknown tokens."""
 
     code = "api.lookups"
 
 
 class LookupLimit:
-    """
-    Args:
-      store: Where the tokens are looked up, for messages.
-    """
+    """Limits the rate and concurrency of token lookups in *store*, which messages name."""
 
     def __init__(self, store: str, clock: Callable[[], float] = time.monotonic) -> None:
         self.buckets = Buckets(LOOKUP_RATE, LOOKUP_BURST)
@@ -50,19 +47,19 @@ class LookupLimit:
 
     @contextlib.contextmanager
     def admit(self, source: str | None) -> Iterator[None]:
-        """Count one lookup for the address *source*; None for a token that is known to exist."""
+        """Count one lookup against *source*'s rate limit; None exempts a token known to exist."""
         wait = 0.0 if source is None else self.buckets.take(address_key(source), self._clock())
         if wait > 0:
             raise LookupsLimitedError(
-                "too many cluster tokens from one address",
-                why=f"it may have {LOOKUP_RATE:g} a second looked up, {LOOKUP_BURST} at once",
-                remedy="wait as long as Retry-After says, and use one token for many calls",
+                "too many cluster token lookups from one address",
+                why=f"the limit is {LOOKUP_RATE:g} per second, with bursts of {LOOKUP_BURST}",
+                remedy="wait for the time in Retry-After, and reuse one token across requests",
                 retry_after=wait,
             )
         if self._running >= LOOKUPS_AT_ONCE:
             raise ClusterTokensUnavailableError(
                 "cannot check the cluster token now",
-                why=f"{LOOKUPS_AT_ONCE} others are being looked up, and {self._store} is slow",
+                why=f"{self._store} is slow, with {LOOKUPS_AT_ONCE} lookups already in progress",
                 remedy="try again in a second, or use one of the node's own tokens",
             )
         self._running += 1

@@ -21,9 +21,9 @@ from novacron.security.access.token_policy import KEEP_DEAD, Token
 from novacron.security.errors import TokenLimitError
 
 TOKEN_LIMIT: Final = 10_000
-"""Tokens of a cluster that may be usable at once. Each is read alone; this bounds a list."""
+"""Valid tokens per cluster. Each is read individually, so this only bounds listings."""
 QUERY_TIMEOUT: Final = 2.0
-"""Seconds for one statement here: a call waits for it before it is known whose it is."""
+"""Short, because unauthenticated requests wait for it."""
 
 
 _COLUMNS = "id, name, role, hash, resources, created, created_by, expires, revoked, former"
@@ -39,7 +39,7 @@ class TokenRow(Record):
 
 
 class TokenTable:
-    """Each method raises ClusterTokensUnavailableError while the database is away."""
+    """Queries on ``api_token``; an outage raises ClusterTokensUnavailableError."""
 
     def __init__(self, database: Database) -> None:
         self._database = database
@@ -51,7 +51,7 @@ class TokenTable:
         return None if row is None else _read(row)
 
     async def rows(self) -> list[TokenRow]:
-        """Every token, oldest first."""
+        """Return all tokens, oldest first."""
         sql = f"SELECT {_COLUMNS} FROM api_token ORDER BY created, id"
         with _outage("list the tokens"):
             found = await self._database.store.fetch_all(
@@ -60,10 +60,10 @@ class TokenTable:
         return [_read(row) for row in found]
 
     async def insert(self, token: Token, created_by: str) -> None:
-        """Store *token*, and drop those that are long dead. Raises TokenLimitError for too many."""
+        """Store *token* and purge old expired or revoked ones. Raises TokenLimitError."""
         sql = "DELETE FROM api_token WHERE revoked < :horizon OR expires < :horizon"
-        await self._change("make", sql, horizon=token.created - KEEP_DEAD)
-        with _outage("make the token"):
+        await self._change("create", sql, horizon=token.created - KEEP_DEAD)
+        with _outage("create the token"):
             row = await self._database.store.fetch_one(
                 "SELECT count(*) FROM api_token WHERE revoked IS NULL"
                 " AND (expires IS NULL OR expires > :now)",
@@ -72,12 +72,12 @@ class TokenTable:
             )
         if row is not None and row[0] >= TOKEN_LIMIT:
             raise TokenLimitError(
-                "cannot make the token",
-                why=f"the cluster has {TOKEN_LIMIT} usable ones already",
+                "cannot create the token",
+                why=f"the cluster already has {TOKEN_LIMIT} valid tokens",
                 remedy="revoke some with `novacron token revoke --cluster`",
             )
         await self._change(
-            "make",
+            "create",
             f"INSERT INTO api_token ({_COLUMNS}) VALUES (:id, :name, :role, :hash, :resources,"
             " :created, :created_by, :expires, NULL, '[]')",
             id=token.id,
@@ -91,7 +91,7 @@ class TokenTable:
         )
 
     async def replace(self, before: Token, after: Token) -> bool:
-        """Store the secret and times of *after*; False if *before* was rotated or revoked meanwhile."""
+        """Store a rotated token; return False if *before* was rotated or revoked meanwhile."""
         return await self._change(
             "rotate",
             "UPDATE api_token SET hash = :hash, expires = :expires, former = :former"
@@ -104,7 +104,7 @@ class TokenTable:
         )
 
     async def revoke(self, id: str, now: float) -> bool:
-        """Mark a token as revoked; returns whether there is one with this id."""
+        """Mark a token as revoked; return whether it exists."""
         sql = "UPDATE api_token SET revoked = COALESCE(revoked, :now) WHERE id = :id"
         return await self._change("revoke", sql, now=now, id=id)
 
@@ -131,15 +131,14 @@ def _read(row: tuple[Any, ...]) -> TokenRow:
 
 @contextlib.contextmanager
 def _outage(doing: str) -> Iterator[None]:
-    """Explain the failures that may pass. Any other error of the database shows as the defect it is."""
+    """Convert transient database errors to ClusterTokensUnavailableError; let others pass."""
     try:
         yield
     except (DatabaseUnavailableError, DatabaseTransientError, DatabaseLimitError) as error:
         raise ClusterTokensUnavailableError(
             f"cannot {doing} now",
-            why=f"tokens of the cluster are in the database: {error.what}"
+            why=f"the database that holds cluster tokens is unavailable: {error.what}"
             + (f" ({error.why})" if error.why else ""),
-            remedy="try again when the database is back; a node's own tokens (`novacron token "
-            "create` on it) work without",
+            remedy="retry when the database is back, or use a node token (`novacron token create` on the node), which does not need it",
             key="database.engine",
         ) from error

@@ -1,16 +1,16 @@
-"""API tokens that every node of a cluster takes: kept in the shared database, looked up through the cache.
+"""Cluster-wide API tokens, stored in the shared database and looked up through the cache.
 
-The rules are in :mod:`novacron.security.access.token_policy`. The prefix ``ncc`` tells these tokens
-from a node's own, so that a call with one of those never waits for a database.
+The rules are in :mod:`novacron.security.access.token_policy`. The prefix ``ncc`` distinguishes them
+from node tokens, which therefore never wait for a database.
 
-A node remembers a token that it has read for ``security.cluster_token_seconds`` (the bound). The
-shared cache holds only a fingerprint of the row: while that is there and the same, the token is
-unchanged. A revocation deletes the fingerprint. A node that hears of it forgets the token at once,
-any other within the bound. So an attacker who can write to the cache can cause a lookup, or keep a
-revoked token alive until the bound, but cannot make one up.
+A node caches a token locally for ``security.cluster_token_seconds`` (the TTL). The shared cache
+holds only a fingerprint of the row; while it matches, the token is unchanged. Revocation deletes
+the fingerprint: notified nodes drop the token at once, others within the TTL. So an attacker who
+can write to the cache can force a lookup or keep a revoked token alive for the TTL, but not forge
+one.
 
-While the database is away, tokens that were read within the bound go on working, unless they are
-known to have changed. Others are answered with 503.
+During a database outage, locally cached tokens keep working unless they are known to have changed.
+Others get 503.
 """
 
 from __future__ import annotations
@@ -34,34 +34,32 @@ from novacron.security.access.token_policy import CLUSTER_PREFIX, CreatedToken, 
 from novacron.security.errors import TokenNotFoundError
 
 KNOWN_LIMIT: Final = 10_000
-"""Tokens kept in this process, about 600 bytes each; the one read longest ago goes first."""
+"""About 600 bytes each; the least recently read is evicted first."""
 UNKNOWN_SECONDS: Final = 5.0
-"""How long an id that was in no database is not asked for again. Ids are random and never come into
-being later; the time only bounds what a restored backup would have to wait."""
+"""Ids are random, so an unknown one can only appear later through a restored backup."""
 UNKNOWN_LIMIT: Final = 4096
-"""Such ids that are remembered, here and not in the cache, which a guesser must not fill."""
+"""Remembered locally, so that guessing cannot fill the shared cache."""
 REREAD_SECONDS: Final = 1.0
-"""How often a token is read again, within the bound, because its secret did not match."""
+"""Minimum interval between re-reads of a cached token whose secret did not match."""
 
 _LOG = logging.getLogger("novacron.api")
 
 
 class TokenConflictError(ApiError, ConflictError):
-    """Two changed one token of the cluster at the same time."""
+    """A cluster token was changed concurrently."""
 
     code = "api.token_conflict"
 
 
 _KEYS: Final = "api-token:"
-"""In the cache; the token's id follows."""
 
 
 class _UnknownToken(Exception):
-    """No token has this id; raised by a loader, so that it is kept by no cache."""
+    """No token has this id. An exception, so that the miss is not cached."""
 
 
 class _Known(Record):
-    """A token as it was read, and when, by the monotonic clock."""
+    """A locally cached token and the monotonic time at which it was read."""
 
     token: Token
     fingerprint: bytes
@@ -78,12 +76,13 @@ class TokenCache(Protocol):
 
 
 class ClusterTokens:
-    """
+    """Authenticates and manages the API tokens in the shared database.
+
     Args:
-      database, cache: Each may not run yet, or not any more; None: there is no cache.
-      bound: Seconds.
-      now: Seconds since the epoch; what a token's times are compared with.
-      clock: Monotonic seconds.
+      database, cache: Either may be down. *cache* is None if there is none.
+      ttl_seconds: How long a token is cached locally.
+      now: Unix time, for token expiry.
+      clock: Monotonic time, for caching.
     """
 
     def __init__(
@@ -106,17 +105,14 @@ class ClusterTokens:
         if cache is not None:
             cache.watch(self._changed)
 
-    # --- Who ------------------------------------------------------------------------------------
+    # --- Authentication -------------------------------------------------------------------------
 
     async def authenticate(self, secret: str, source: str) -> Principal | None:
-        """The holder of *secret*; None if the token is unknown, has expired or was revoked.
-
-        Args:
-          source: The address it came from, whose lookups are counted.
+        """Return the principal for *secret*, or None if it is unknown, expired or revoked.
 
         Raises:
-          ClusterTokensUnavailableError: nothing can be said of it while the database is away.
-          LookupsLimitedError: that address asks for too much.
+          ClusterTokensUnavailableError: the token is not cached and the database is unavailable.
+          LookupsLimitedError: the address *source* has exceeded its rate limit.
         """
         id = token_policy.split_token(secret, CLUSTER_PREFIX)
         if id is None:
@@ -127,7 +123,7 @@ class ClusterTokens:
             and self._clock() - known.read_at >= REREAD_SECONDS
             and known.token.accepts(hash_token(secret), self._now()) is None
         ):
-            # Another node may have given it a new secret, and nobody may be refused for that.
+            # Another node may have rotated the token, and the new secret must be accepted.
             known = await self._admitted(source, self._read, id)
         return token_policy.verify(known.token if known else None, secret, self._now(), CHECKS)
 
@@ -149,7 +145,7 @@ class ClusterTokens:
     async def _admitted(
         self, source: str | None, look: Callable[[str], Awaitable[_Known]], id: str
     ) -> _Known | None:
-        """Look a token up, within the limits. *source* is None for a token that is known to exist."""
+        """Look up a token under the rate limit; *source* is None for a token known to exist."""
         try:
             with self._lookups.admit(source):
                 return await look(id)
@@ -165,8 +161,7 @@ class ClusterTokens:
         return None
 
     async def _vouched(self, id: str, known: _Known) -> bool:
-        """Whether the cache says that *known* is still so; also where the cache cannot say anything,
-        for then the bound alone holds."""
+        """Return whether the shared cache confirms a token; true if the cache is unavailable."""
         assert self._cache is not None
         try:
             return await self._cache.get(_KEYS + id) == known.fingerprint
@@ -174,10 +169,7 @@ class ClusterTokens:
             return True
 
     async def _look_up(self, id: str) -> _Known:
-        """Raises:
-        _UnknownToken: there is none.
-        ClusterTokensUnavailableError: the database is away.
-        """
+        """Load a token, skipping the database if the cached fingerprint matches."""
         if self._cache is None:
             return await self._read(id)
 
@@ -189,7 +181,7 @@ class ClusterTokens:
             known = self._fresh(id)
             if known is not None and known.fingerprint == vouched:
                 return known
-            # Another node vouches for what this one has not read, or not lately.
+            # Another node cached a fingerprint that this node has not read recently.
             known = await self._read(id)
             if known.fingerprint != vouched:
                 await self._cache.delete(_KEYS + id)
@@ -198,7 +190,7 @@ class ClusterTokens:
             return await self._read(id)
 
     async def _read(self, id: str) -> _Known:
-        read_at = self._clock()  # before, so that the bound holds for what is read
+        read_at = self._clock()  # before the query, so that the TTL covers its result
         row = await self._table.read(id)
         if row is None:
             self._known.pop(id, None)
@@ -218,13 +210,11 @@ class ClusterTokens:
         *,
         created_by: str,
     ) -> CreatedToken:
-        """Make a token that every node takes from now on. *created_by*: as the audit log names
-        the caller.
+        """Create a token that every node accepts; *created_by* is the caller's audit name.
 
         Raises:
-          TokenInvalidError, TokenLimitError: as for a node's own.
-          ClusterTokensUnavailableError: it could not be kept; it is not valid, or, where the
-            connection was lost in the wrong moment, nobody has it.
+          TokenInvalidError, TokenLimitError: as for node tokens.
+          ClusterTokensUnavailableError: it may have been stored, but its secret is never returned.
         """
         token, created = token_policy.new_token(
             CLUSTER_PREFIX, name, role, ttl, resources, self._now()
@@ -233,13 +223,14 @@ class ClusterTokens:
         return created
 
     async def rotate(self, id: str, grace: float, ttl: float | None = None) -> CreatedToken:
-        """Give the token *id* a new secret, which every node takes once it has read it; the old one is
-        accepted for *grace* seconds more. With *ttl* it is valid that long from now.
+        """Give a token a new secret, accepting the old one for *grace* more seconds.
+
+        With *ttl*, the token expires that many seconds from now.
 
         Raises:
-          TokenNotFoundError, TokenInvalidError, TokenLimitError: as for a node's own.
-          TokenConflictError: somebody else changed it at the same time.
-          ClusterTokensUnavailableError: it may have been changed; ask again.
+          TokenNotFoundError, TokenInvalidError, TokenLimitError: as for node tokens.
+          TokenConflictError: it was changed concurrently.
+          ClusterTokensUnavailableError: the outcome is unknown; retry.
         """
         row = await self._table.read(id)
         if row is None:
@@ -248,34 +239,33 @@ class ClusterTokens:
         if not await self._table.replace(row.token, made):
             raise TokenConflictError(
                 f"cannot rotate the token {id}",
-                why="somebody else rotated or revoked it at the same time",
-                remedy="look at it with `novacron token list --cluster`, and try again",
+                why="the token was rotated or revoked concurrently",
+                remedy="check it with `novacron token list --cluster`, then try again",
             )
-        await self._forget(id, "rotated: they know the new secret")
+        await self._forget(id, "rotated; they accept the new secret")
         return created
 
     async def revoke(self, id: str) -> None:
-        """Make the token *id* invalid: durably, and on this node, before this returns; on the others
-        as soon as the cache tells them, within the bound at the latest. Twice is harmless.
+        """Revoke a token: at once on this node, and within the TTL on the others. Idempotent.
 
         Raises:
-          TokenNotFoundError: there is none.
-          ClusterTokensUnavailableError: it may still be valid; ask again.
+          TokenNotFoundError: no token has that id.
+          ClusterTokensUnavailableError: it may still be valid; retry.
         """
         found = await self._table.revoke(id, self._now())
-        await self._forget(id, "revoked: they refuse it")
+        await self._forget(id, "revoked; they reject it")
         if not found:
             raise _not_found("revoke", id)
 
     def _changed(self, key: str | None) -> None:
-        """Called by the cache when *key* changed on any node; None means any key."""
+        """Drop the local copy of a cache *key* that changed on any node; None means all keys."""
         if key is None:
             self._known.clear()
         elif key.startswith(_KEYS):
             self._known.pop(key.removeprefix(_KEYS), None)
 
     async def _forget(self, id: str, what: str) -> None:
-        """Have every node read *id* again."""
+        """Invalidate a token's cache entries, so that every node reads it again."""
         self._known.pop(id, None)
         if self._cache is None:
             return
@@ -283,18 +273,14 @@ class ClusterTokens:
             await self._cache.delete(_KEYS + id)
         except CacheError as exc:
             _LOG.warning(
-                "The cache does not tell the other nodes that a token was %s within %g s.",
+                "cannot notify other nodes through the cache that a token was %s within %g s",
                 what,
                 self._bound,
                 extra={"token": id, "why": str(exc)},
             )
 
     async def list(self) -> list[dict[str, Any]]:
-        """Every token, oldest first, those that were revoked lately included.
-
-        Raises:
-          ClusterTokensUnavailableError: the database is away.
-        """
+        """List all tokens, oldest first, including recently revoked ones."""
         rows = await self._table.rows()
         now = self._now()
         return [row.token.describe(now) | {"created_by": row.created_by} for row in rows]
@@ -310,6 +296,6 @@ def _remember(entries: OrderedDict[str, Any], id: str, value: Any, limit: int) -
 def _not_found(verb: str, id: str) -> TokenNotFoundError:
     return TokenNotFoundError(
         f"cannot {verb} the token {id[:32]!r}",
-        why="neither this node nor the cluster has one with this id",
+        why="no node or cluster token has that id",
         remedy="list them with `novacron token list --cluster`",
     )

@@ -1,10 +1,9 @@
-"""The component that keeps a node trusted, and what it trusts up to date.
+"""The component that renews the node certificate and keeps the trust bundle and CRL current.
 
-Which certificates are revoked goes from peer to peer: whenever two nodes meet they tell each other
-the number of their list, the one that is behind asks for the other's, and tells its own peers in
-turn. A list is signed by the authority and only ever replaced by one with a higher number, so that
-nobody on the way can do more than withhold it. A holder of the CA key that meets entries which its
-own list lacks signs a list with both.
+The CRL spreads from peer to peer: nodes exchange CRL numbers on connecting, and the one that is
+behind fetches the newer list and announces it in turn. A CRL is signed by the CA and replaced only
+by a higher number, so an intermediary can at most withhold it. A CA key holder that sees entries
+missing from its own CRL signs a merged one.
 """
 
 from __future__ import annotations
@@ -49,14 +48,13 @@ if TYPE_CHECKING:
 logger = logging.getLogger("novacron.trust")
 
 WATCH_EVERY: Final = 1.0
-"""Seconds between looks at whether ``novacron certificate revoke`` has written a new list, or
-``novacron pki rotate`` another: two ``stat``."""
+"""Two ``stat`` calls detect ``novacron certificate revoke`` and ``novacron pki rotate``."""
 
 STATE_RESTART_POLL_SECONDS: Final = 5.0
 
 _LISTS = Counter(
     "novacron_revocation_lists_total",
-    "Lists of revoked certificates that peers have offered, by outcome.",
+    "Certificate revocation lists offered by peers, by outcome.",
     ("outcome",),
 )
 _EXPELLED = Counter(
@@ -65,7 +63,7 @@ _EXPELLED = Counter(
 
 
 class Trust(ObservableComponent):
-    """Admission, renewal and revocation."""
+    """Admits nodes, renews certificates and distributes revocations."""
 
     name: ClassVar[str] = "trust"
     phase: ClassVar[Phase] = Phase.CORE
@@ -92,7 +90,7 @@ class Trust(ObservableComponent):
         self._applied_number = 0
         self._failure = ""
         self._unread = ""
-        """Why the list of authorities on disk is not used."""
+        """Why the CA bundle on disk is unusable."""
 
     async def initialize(self, nursery: trio.Nursery) -> None:
         self._issuers.clear()
@@ -105,7 +103,7 @@ class Trust(ObservableComponent):
             self._network.register_handler(method, handler)
 
     async def _live(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        # A nursery within the component's: nothing here may outlive what it works with.
+        # A nested nursery, so that no task outlives its dependencies.
         async with trio.open_nursery() as self._nursery:
             self._nursery.start_soon(self._meet)
             self._nursery.start_soon(self._watch)
@@ -136,7 +134,7 @@ class Trust(ObservableComponent):
                 nursery.cancel_scope.cancel()
 
     def _exchanges(self, service: Service) -> tuple[KeyExchange, RecordExchange]:
-        """In a thread, for the imports."""
+        """Create the CA key and record exchanges; run in a thread because of the imports."""
         from novacron.cluster.authority_keys import KeyExchange
         from novacron.cluster.authority_records import RecordExchange
 
@@ -167,7 +165,7 @@ class Trust(ObservableComponent):
 
     async def _answer_voter(self, method: str, session: PeerSession, body: bytes) -> bytes:
         if self._keys is None or self._records is None:
-            raise NotAuthorityError("this node has not started its shared state")
+            raise NotAuthorityError("this node has not started its cluster state service")
         if method == messages.ISSUED:
             return await self._records.take_issued(body)
         if method == messages.KEY:
@@ -175,7 +173,7 @@ class Trust(ObservableComponent):
         return await self._keys.describe_to(session)
 
     async def admission(self) -> Admission:
-        """Join tokens, joins and revocations, as this node serves them."""
+        """Return the service that handles join tokens, joins and revocations."""
 
         def make() -> Admission:
             from novacron.cluster.authority_admission import Admission
@@ -185,23 +183,23 @@ class Trust(ObservableComponent):
         return await trio.to_thread.run_sync(make)
 
     async def revoke(self, target: str, reason: str = "unspecified") -> list[str]:
-        """See :meth:`Admission.revoke`."""
+        """Revoke a node's certificates; see :meth:`Admission.revoke`."""
         return await (await self.admission()).revoke(target, reason)
 
     async def fetch_join_token(self, secret: str, source: str) -> None:
-        """Before *secret* is checked: another voter may have made that token a moment ago."""
+        """Fetch a join token from the cluster state, in case another voter just created it."""
         if self._records is not None:
             await self._records.fetch_token(secret, source)
 
     async def describe_authority(self) -> JsonObject:
-        """The nodes that hold the CA key, and what their loss would mean."""
+        """Return the nodes that hold the CA key, and any warning about them."""
         from novacron.cluster.authority_holders import describe
 
         external = self._shared_state is not None and self._shared_state.uses_external_etcd
         return await describe(self._security, self._network, self._issuers, external_etcd=external)
 
     def _authority(self) -> AuthorityRequests:
-        """Imported when it is needed: by a joined node in the background, by others perhaps never."""
+        """Return the handler for renewals and rotation reports, importing it on first use."""
         if self._requests is None:
             from novacron.cluster.authority_requests import AuthorityRequests
 
@@ -226,19 +224,19 @@ class Trust(ObservableComponent):
         return answer
 
     async def renew(self) -> None:
-        """Take a new certificate of this node into use now.
+        """Renew and install this node's certificate now.
 
         Raises:
-          RenewalError: it is for another node to issue, and none did.
-          SecurityError: it cannot be issued here.
+          RenewalError: no peer issued one.
+          SecurityError: it cannot be issued locally.
         """
         if self._security.certificates.joined is not None:
             await self._authority().renew()
         elif not self._security.certificates.holds_authority:
             raise SecurityError(
-                "the node's certificate is not renewed",
-                why="it comes from outside, as configured",
-                remedy="put a new one in its place; the node takes it within a minute",
+                "cannot renew the node certificate",
+                why="this node is configured with an external certificate",
+                remedy="replace the certificate file; the node loads it within a minute",
                 key="security.certificate",
             )
         else:
@@ -273,7 +271,7 @@ class Trust(ObservableComponent):
             "renewal_failure": (renewal.failure if renewal is not None else "") or None,
         }
 
-    # --- What the two ends of a session know -----------------------------------------------------
+    # --- Trust state exchange -------------- -----------------------------------------------------
 
     def _state(self) -> State:
         certificates = self._security.certificates
@@ -286,7 +284,7 @@ class Trust(ObservableComponent):
         )
 
     async def _meet(self) -> None:
-        """Tell everybody who comes; the other side does the same."""
+        """Send this node's trust state to each peer that connects."""
         greeted: set[PeerSession] = set()
         while True:
             present = set(self._network.sessions())
@@ -310,8 +308,8 @@ class Trust(ObservableComponent):
             body = await session.request(messages.STATE, pack(self._state()), within=ASK_TIMEOUT)
             state = unpack(State, body)
         except NovaCronError as exc:
-            # One that stops, or that is of a version before there was this.
-            logger.debug("node %s does not say what it knows: %s", session.node_id, exc)
+            # The peer is stopping, or runs an older release.
+            logger.debug("cannot get the trust state of node %s: %s", session.node_id, exc)
             return
         self._heard(session, state)
 
@@ -320,8 +318,7 @@ class Trust(ObservableComponent):
         return pack(self._state())
 
     def _heard(self, session: PeerSession, state: State) -> None:
-        """One task a session, for the latest that was said there: a peer that talks all the time
-        gets its turn and nobody else's."""
+        """Process a peer's latest trust state in one task per session, so none can hog the node."""
         considering = session in self._latest
         self._latest[session] = state
         if not considering and self._nursery is not None:
@@ -343,7 +340,7 @@ class Trust(ObservableComponent):
             self._issuers.discard(session.node_id)
         self._wake()
         try:
-            # First: by these authorities the rest is signed.
+            # The bundle comes first, since its CAs sign the rest.
             if state.roots > self._bundles.number:
                 async with self._pulling:
                     await self._bundles.pull(
@@ -384,7 +381,7 @@ class Trust(ObservableComponent):
 
     async def _pull_list(self, session: PeerSession, number: int) -> None:
         revocations = self._security.certificates.revocations
-        # One at a time, in turn: of a hundred peers that have the new list one is asked.
+        # Serialised, so that only one of the many peers with the new CRL is asked.
         async with self._pulling:
             if number <= revocations.current.number:
                 return
@@ -396,17 +393,19 @@ class Trust(ObservableComponent):
                 _LISTS.inc("refused")
                 raise
             if newer and before and self._security.certificates.holds_authority_key:
-                # Another voter may have signed it before it heard of this node's list.
-                with contextlib.suppress(RevocationListError):  # that was of a former authority
+                # Another voter may have signed it before seeing this node's CRL.
+                with contextlib.suppress(RevocationListError):  # signed by a retired CA
                     await trio.to_thread.run_sync(self._taken_back, before)
         _LISTS.inc("taken" if newer else "known")
         if newer:
             await self._applied(session if revocations.current.pem == data else None)
 
     async def _compare(self, session: PeerSession, number: int = 0) -> None:
-        """On a holder of the CA key, once for each list of a peer. The peer's list may have entries
-        that this node's lacks, under the same *number* or a lower one: another voter signed it, or
-        this node's files are those of a backup."""
+        """On a CA key holder, merge in entries that only a peer's CRL has, once per CRL.
+
+        Even one with the same or a lower *number* can have some: another voter signed it, or this
+        node was restored from a backup.
+        """
         if not self._security.certificates.holds_authority_key:
             return
         compared, done = self._compared.get(session, (-1, trio.Event()))
@@ -420,14 +419,13 @@ class Trust(ObservableComponent):
             differs = data not in (b"", self._security.certificates.revocations.current.pem)
             if differs and await trio.to_thread.run_sync(self._taken_back, data):
                 logger.warning(
-                    "the list of revoked certificates was made anew from that of node %s, which had "
-                    "entries that this node lacked",
+                    "reissued the CRL with missing entries from node %s",
                     session.node_id,
                 )
                 await self._applied(None)
         except NovaCronError as exc:
             logger.warning(
-                "the list of revoked certificates of node %s cannot be used: %s",
+                "cannot use the CRL of node %s: %s",
                 session.node_id,
                 exc,
                 extra={"peer": session.node_id},
@@ -442,14 +440,14 @@ class Trust(ObservableComponent):
         return issuer.take_back(check_list(data, issuer.authority.certificates()))
 
     async def _give_list(self, session: PeerSession, body: bytes) -> bytes:
-        # First what the other has: it is about to forget it for what it gets.
-        # A holder merges by itself, and two that waited for each other here would wait in vain.
+        # Merge the peer's CRL first, since ours is about to replace it. Holders merge by
+        # themselves, and two that waited for each other here would deadlock.
         if session.node_id not in self._issuers:
             await self._compare(session)
         return self._security.certificates.revocations.current.pem
 
     async def _watch(self) -> None:
-        """See what the command line has changed on disk, and what upkeep has renewed."""
+        """Poll for CRL, bundle and certificate changes made by the CLI or by renewal."""
         revocations = self._security.certificates.revocations
         told = self._state()
         refused: documents.Stamp | None = None
@@ -463,34 +461,32 @@ class Trust(ObservableComponent):
                 await self._bundles.look()
             except SecurityError as exc:
                 if self._unread != str(exc):
-                    logger.error("the list of trusted authorities on disk is not used: %s", exc)
+                    logger.error("ignoring the CA bundle on disk: %s", exc)
                 self._unread = str(exc)
                 continue
             self._unread = ""
-            # A peer's list may have replaced the refused file, which then is no news on disk.
+            # A peer's CRL may have replaced the rejected file without counting as a change on disk.
             replaced = self._failure and documents.stamp(revocations.path) != refused
             if replaced or revocations.changed_on_disk:
                 try:
                     await trio.to_thread.run_sync(revocations.refresh_blocking)
                 except SecurityError as exc:
                     if self._failure != str(exc):
-                        logger.error(
-                            "the list of revoked certificates on disk is not used: %s", exc
-                        )
+                        logger.error("ignoring the CRL on disk: %s", exc)
                     self._failure, refused = str(exc), documents.stamp(revocations.path)
                     continue
                 self._failure = ""
-            # By number: this process signs lists too, and then the file is no news.
+            # Compare by number: a CRL that this process signed is not a change on disk.
             await self._applied(None)
 
     async def _applied(self, source: PeerSession | None) -> None:
-        """If a newer list is in use: nobody on it is served any more, and everybody else is told."""
+        """If the CRL is new, disconnect the revoked peers and announce it to the others."""
         current = self._security.certificates.revocations.current
         if current.number <= self._applied_number:
             return
         self._applied_number = current.number
         logger.info(
-            "a new list of revoked certificates is in use",
+            "activated a new CRL",
             extra={
                 "number": current.number,
                 "entries": len(current.entries),
@@ -503,7 +499,7 @@ class Trust(ObservableComponent):
         target = f"revocation-list:{current.number}"
         await record_change(self._security, "certificate.revocations", target, expelled)
 
-    # --- The authority's own certificate -----------------------------------------------------------
+    # --- The CA certificate ------------ -----------------------------------------------------------
 
     async def _pull_authority(self, session: PeerSession) -> None:
         joined = self._security.certificates.joined
@@ -513,7 +509,8 @@ class Trust(ObservableComponent):
             data = await session.request(messages.AUTHORITY, b"", within=ASK_TIMEOUT)
             newer = await trio.to_thread.run_sync(joined.install_authority, data)
         if newer:
-            self._wake()  # A renewal may have failed for the dates of the one before.
+            # A renewal may have failed because the previous CA certificate had expired.
+            self._wake()
             await self._security.renew_certificate(force=False)
             self._tell_all(but=session)
 

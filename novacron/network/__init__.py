@@ -1,4 +1,4 @@
-"""Sessions with the other nodes: the mutual-TLS listener, dialling, membership, requests and their answers.
+"""Peer sessions: the mutual-TLS listener, dialling, membership, requests and responses.
 
 Start at ``component``. A connection (``tcp_tls``, ``listener``) passes ``handshakes`` and becomes a
 ``session`` in the ``registry``; ``authorization`` checks each request of a peer against the roles.

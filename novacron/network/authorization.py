@@ -1,4 +1,4 @@
-"""Checks each request of a peer against the rules of the role ``node``, and records it in the audit log."""
+"""Authorises each peer request against the ``node`` role, and records it in the audit log."""
 
 from __future__ import annotations
 
@@ -17,26 +17,21 @@ from novacron.security.access.policy import RULES, decide
 logger = logging.getLogger("novacron.network")
 
 OUTCOME_TIMEOUT: Final = 2.0
-"""Seconds to record how a change ended, also when the session has ended meanwhile."""
+"""For recording a request's outcome, even if the session has ended."""
 
 _STRANGERS: Final = frozenset({"untrusted", "expired", "no_certificate"})
-"""Failures of TLS that are about the caller's certificate."""
 
-DENIED = Counter("novacron_peer_requests_denied_total", "Requests of peers that were denied.")
+DENIED = Counter("novacron_peer_requests_denied_total", "Peer requests that were denied.")
 
 
 def guarded(method: str, handler: RequestHandler, audit: AuditLog) -> RequestHandler:
-    """*handler*, asked only where the rule of *method* allows it to a node; a change is in the audit
-    log before it is made, and how it ended after.
+    """Wrap *handler* to enforce the access rule for *method* and to audit changes.
 
-    Raises:
-      ValueError: there is no such rule: nobody could ask for it.
+    A change is audited before it starts and after it ends. Raises ValueError if there is no rule.
     """
     rule = RULES.get(method)
     if rule is None:
-        raise ValueError(
-            f"no rule says who may do {method}; see novacron/security/access/policy.py"
-        )
+        raise ValueError(f"no access rule for {method}; see novacron/security/access/policy.py")
 
     async def record(session: PeerSession, outcome: str) -> None:
         await audit.append(
@@ -48,11 +43,11 @@ def guarded(method: str, handler: RequestHandler, audit: AuditLog) -> RequestHan
         )
 
     async def answer(session: PeerSession, body: bytes) -> bytes:
-        # Read anew: a rule may be another one than at registration.
+        # Evaluated per request, since the rule may have changed since registration.
         decision = decide(Principal("certificate", session.node_id, Role.NODE), method)
         if not decision.allowed:
             DENIED.inc()
-            error = PeerForbiddenError(f"{method} is denied", why=decision.why)
+            error = PeerForbiddenError(f"permission denied for {method}", why=decision.why)
             actor = f"node:{session.node_id}"
             await _record_denial(audit, method, actor, method, session.stream.peer_address, error)
             raise error
@@ -69,7 +64,7 @@ def guarded(method: str, handler: RequestHandler, audit: AuditLog) -> RequestHan
                 try:
                     await record(session, outcome)
                 except NovaCronError as exc:
-                    logger.error("the outcome of a peer's request is not in the audit log: %s", exc)
+                    logger.error("cannot audit the outcome of a peer request: %s", exc)
 
     return answer
 
@@ -90,4 +85,4 @@ async def _record_denial(
         await audit.append_denied(action, actor, target, source, details)
     except NovaCronError as exc:
         # It is denied either way.
-        logger.error("a denied request of a peer is not in the audit log: %s", exc)
+        logger.error("cannot audit a denied peer request: %s", exc)
