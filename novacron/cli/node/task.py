@@ -67,7 +67,7 @@ def register(subparsers: Subparsers) -> None:
         "Watch tasks until they finish",
         "Show the progress of tasks until they finish. Ctrl-C stops watching; the tasks continue.",
         [("novacron task watch", "all active tasks")],
-        {"0": "all tasks succeeded", "1": "a task failed or was cancelled, or a node is down"},
+        {"0": "all succeeded", "1": "a task failed or was cancelled, or a node is unreachable"},
     )
     watch.add_argument("ids", nargs="*", metavar="TASK", help="task ids (default: all active)")
     add_quiet_option(watch)
