@@ -1,4 +1,4 @@
-"""Sizes of memory and disks as people type them."""
+"""Parses memory and disk sizes on the command line."""
 
 from __future__ import annotations
 
@@ -11,21 +11,20 @@ from novacron.units import GIB, MIB
 _LARGEST = 2**62
 _SMALLEST_MEMORY = 32 * MIB
 
-HELP = "G and M are GiB and MiB, as in QEMU; a number alone is MiB"
+HELP = "G and M are GiB and MiB, as in QEMU; a bare number is MiB"
 
 
 def size(text: str) -> int:
-    """Bytes of ``2G``, ``2g``, ``2GB``, ``2GiB``, ``2 G``, ``1.5G``, ``512M``; ``2048`` is MiB, ``1024B``
-    are bytes; for argparse."""
+    """Parse a size such as ``2G``, ``2GiB``, ``512M`` or ``1024B``; a bare number is MiB."""
     typed = text.strip()
     value = _bytes(typed)
     if value is None:
         point = typed.replace(",", ".")
         hint = f"{point}" if "," in typed and _bytes(point) is not None else "20G, 512M or 1.5G"
-        raise argparse.ArgumentTypeError(f"{text!r} is no size: write {hint} ({HELP})")
+        raise argparse.ArgumentTypeError(f"invalid size {text!r}: use {hint} ({HELP})")
     if not 0 < value < _LARGEST:
         raise argparse.ArgumentTypeError(
-            f"{text!r} is {'nothing' if value == 0 else 'too much'}: write 20G, 512M or 1.5G ({HELP})"
+            f"size {text!r} is {'zero' if value == 0 else 'too large'}: use 20G, 512M or 1.5G ({HELP})"
         )
     return value
 
@@ -35,22 +34,22 @@ def _bytes(text: str) -> int | None:
 
 
 def memory(text: str) -> int:
-    """:func:`size` of a machine's memory."""
+    """Parse a VM's memory size, which must be at least 32 MiB."""
     value = size(text)
     if value < _SMALLEST_MEMORY:
-        raise argparse.ArgumentTypeError(_too_small(text, value, "a machine needs 32M at least"))
+        raise argparse.ArgumentTypeError(_too_small(text, value, "a VM needs at least 32M"))
     return value
 
 
 def disk(text: str) -> int:
-    """:func:`size` of a disk, which a number alone of gigabytes would make tiny."""
+    """Parse a disk size; reject a bare number below 1024, which probably meant GiB."""
     value = size(text)
     if text.strip().isdecimal() and value < GIB:
-        raise argparse.ArgumentTypeError(_too_small(text, value, f"write {text.strip()}M for that"))
+        raise argparse.ArgumentTypeError(_too_small(text, value, f"use {text.strip()}M for MiB"))
     return value
 
 
 def _too_small(text: str, value: int, why: str) -> str:
     shown = f"{value // MIB} MiB" if value >= MIB else f"{value} bytes"
     number = re.sub(r"[^0-9.]", "", text)
-    return f"{text!r} is {shown}: write {number}G for GiB; {why}"
+    return f"{text!r} is {shown}: use {number}G for GiB; {why}"

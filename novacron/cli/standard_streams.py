@@ -1,5 +1,4 @@
-"""Standard input and output on Trio, left as they are: they belong to other processes as well, which
-a switch to non-blocking would surprise."""
+"""Standard input and output for Trio, without making the shared descriptors non-blocking."""
 
 from __future__ import annotations
 
@@ -12,20 +11,20 @@ READ = 64 * 1024
 
 
 async def read_input(descriptor: int) -> bytes:
-    """What there is; empty at the end."""
+    """Read the available bytes from *descriptor*; return empty bytes at end of file."""
     try:
         await trio.lowlevel.wait_readable(descriptor)
     except PermissionError:
-        # A file, or /dev/null: neither can be waited for, and neither keeps a reader waiting.
+        # epoll rejects regular files and /dev/null, which never block a reader for long.
         return await trio.to_thread.run_sync(os.read, descriptor, READ, abandon_on_cancel=True)
     try:
         return os.read(descriptor, READ)
     except OSError:
-        return b""  # A terminal that was closed.
+        return b""  # The terminal was closed.
 
 
 def has_input(descriptor: int) -> bool:
-    """Whether unread bytes wait in a pipe, a socket or a file. None is taken."""
+    """Return whether a pipe, socket or file has unread bytes, without consuming them."""
     import fcntl
     import termios
 
@@ -34,18 +33,14 @@ def has_input(descriptor: int) -> bool:
         if stat.S_ISREG(status.st_mode):
             return os.lseek(descriptor, 0, os.SEEK_CUR) < status.st_size
         if stat.S_ISCHR(status.st_mode):
-            return False  # What is typed ahead is meant for the shell.
+            return False  # Type-ahead is meant for the shell.
         return any(fcntl.ioctl(descriptor, termios.FIONREAD, bytes(4)))
     except OSError:
         return False
 
 
 async def write_output(descriptor: int, data: bytes) -> None:
-    """All of *data*, however slowly it is read.
-
-    Raises:
-      BrokenPipeError: nobody reads any more.
-    """
+    """Write all of *data*, however slow the reader. Raises BrokenPipeError if it is gone."""
     await trio.to_thread.run_sync(_write_all, descriptor, data, abandon_on_cancel=True)
 
 

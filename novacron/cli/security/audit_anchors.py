@@ -19,36 +19,33 @@ if TYPE_CHECKING:
 
 
 class NotAnchoredError(SecurityError, NotFoundError):
-    """The node that was asked knows of no anchors."""
+    """The node has no shared database, and so no anchors."""
 
     code = "cli.not_anchored"
 
 
 SHOWN = 50
-"""Lines of a table that somebody reads."""
 
 
 def register(actions: Subparsers) -> None:
     parser = add_action(
         actions,
         "anchors",
-        "list where the audit logs of the nodes stood when",
-        "Ask a running node for the anchors: number and hash of the last record of each node's audit\n"
-        "log, noted every few minutes in the database that the nodes share. Of each node the newest, or\n"
-        "of one the last 5,000, newest first.",
+        "List the audit log anchors",
+        "List the anchors known to a running node. An anchor is the number and hash of the last record\nof a node's audit log, saved every few minutes in the shared database. Shows each node's\nlatest anchor or, with --node, that node's last 5,000, newest first.",
         [
-            ("novacron audit anchors", "the newest of each node"),
+            ("novacron audit anchors", "each node's latest anchor"),
             (
                 "novacron audit anchors --node ID --json > anchors.json",
-                "for `novacron audit verify --anchors anchors.json` on another machine",
+                "for `novacron audit verify --anchors anchors.json` on another host",
             ),
             (
                 "novacron audit anchors --address https://second.example:7400 --token-file TOKEN",
-                "from a node that is not the suspect",
+                "query a trusted node",
             ),
         ],
     )
-    parser.add_argument("--node", metavar="ID", default="", help="those of the node with this id")
+    parser.add_argument("--node", metavar="ID", default="", help="list the anchors of this node id")
     add_address_options(parser)
     parser.set_defaults(run=list_anchors)
 
@@ -59,14 +56,13 @@ def add_verify_options(verify: argparse.ArgumentParser) -> None:
         metavar="FILE",
         nargs="?",
         const="",
-        help="hold the log against its anchors, too: those in FILE, as `novacron audit anchors --json` "
-        "prints them, or without FILE those a running node has of the shared database",
+        help="also compare the log with its anchors: from FILE, as printed by `novacron audit anchors --json`, or without FILE from the shared database through a running node",
     )
     verify.add_argument(
         "--node",
         metavar="ID",
         default="",
-        help="with --anchors: whose log it is (default: that of the data directory)",
+        help="with --anchors: id of the node that wrote the log (default: the data directory's node)",
     )
     add_address_options(verify)
 
@@ -80,11 +76,10 @@ def list_anchors(args: argparse.Namespace) -> int:
     columns = ("node_id", "seq", "recorded", "hash")
     print(table(columns, [[entry[column] for column in columns] for entry in entries[:SHOWN]]))
     if len(entries) > SHOWN:
-        print(f"{len(entries) - SHOWN} older ones are left out; --json prints them.")
+        print(f"{len(entries) - SHOWN} older anchors not shown; use --json to list all.")
     if not answer["append_only"]:
         print(
-            "The database lets the nodes change and remove anchors: see docs/guide/audit.md for the "
-            "rights that keep them from it."
+            "The database allows nodes to modify and delete anchors; see docs/guide/audit.md for the privileges that prevent this."
         )
     return 0
 
@@ -93,10 +88,9 @@ def _ask(args: argparse.Namespace, node_id: str) -> Any:
     answer = client_for(args).get(f"audit/anchors?node_id={quote(node_id, safe='')}")
     if not answer["shared"]:
         raise NotAnchoredError(
-            "there are no anchors",
-            why="the node shares no database with others",
-            remedy="ask one that does with --address; or keep the hash that `novacron audit verify` prints "
-            "on another machine",
+            "no anchors are available",
+            why="the node does not use a shared database",
+            remedy="use --address to query a node that does, or store the hash that `novacron audit verify` prints on another host",
             key="database.engine",
         )
     return answer
@@ -105,19 +99,19 @@ def _ask(args: argparse.Namespace, node_id: str) -> Any:
 def chosen_anchors(
     args: argparse.Namespace, node: StoredNode | None
 ) -> list[AuditCheckpoint] | None:
-    """The checkpoints to verify the log against; None without --anchors.
+    """Return the anchors to verify the audit log against, or None without --anchors.
 
     Args:
-      node: Whose log it is; None where --path says which.
+      node: The node that wrote the log; None with --path.
 
     Raises:
-      ArgumentError: it is not clear whose log it is.
-      AnchorsInvalidError, ApiError: there is no such list to be had.
+      ArgumentError: The log's node is unknown.
+      AnchorsInvalidError, ApiError: The anchors cannot be read.
     """
     if args.anchors is None:
         if args.node:
             raise ArgumentError(
-                "cannot use --node", why="only --anchors has use for it", remedy="leave it out"
+                "cannot use --node", why="--node requires --anchors", remedy="omit --node"
             )
         return None
     from novacron.security.audit.checkpoints import read_anchors, read_anchors_file
@@ -130,39 +124,37 @@ def chosen_anchors(
         if not node_id and len(nodes) == 1:
             node_id = next(iter(nodes))
     elif node_id:
-        found = read_anchors(_ask(args, node_id), "the node's answer")
+        found = read_anchors(_ask(args, node_id), "the node's response")
     if not node_id:
         raise ArgumentError(
-            "cannot hold the log against anchors",
-            why="--path does not say whose log it is"
-            + (", and the list has several nodes'" if args.anchors else ""),
+            "cannot compare the log with anchors",
+            why="--path does not identify the log's node"
+            + (", and the anchors file covers several nodes" if args.anchors else ""),
             remedy="add --node ID; `novacron version` on the node prints its id",
         )
     return [anchor for anchor in found if anchor.node_id == node_id]
 
 
 def complaint(found: Verification) -> str:
-    """The closing sentence for a log that failed its verification."""
+    """Return the closing sentence for an audit log that failed verification."""
     if found.anchors is not None and not found.anchors["comparable"] and len(found.problems) == 1:
-        return "Its chain is whole, and no anchor proves that it is the one that was written."
-    return "The log was changed; see docs/runbook/audit-broken.md."
+        return "The hash chain is intact, but no anchor proves that it is the original."
+    return "The log was modified; see docs/runbook/audit-broken.md."
 
 
 def verdict(found: Verification) -> str:
-    """How far the checkpoints prove a log that passed; empty if none were compared."""
+    """Describe how much of a verified log its anchors cover; empty if none were compared."""
     if found.anchors is None or not found.ok:
         return ""
     newest = found.anchors["newest_fitting"]
     fitting = found.anchors["fitting"]
     older = found.anchors["before_the_first_record"]
     lines = [
-        f"{fitting} anchor{' fits' if fitting == 1 else 's fit'}, the newest of record {newest['seq']}, "
-        f"made at {newest['recorded']}: up to there nobody has rewritten the log."
+        f"{fitting} anchor{' matches' if fitting == 1 else 's match'}; the latest is record {newest['seq']}, saved at {newest['recorded']}. The log is unmodified up to that record."
     ]
     if found.last_seq is not None and found.last_seq > newest["seq"]:
         lines.append(
-            f"The records from {newest['seq'] + 1} on are not anchored yet: for them the chain alone "
-            "vouches."
+            f"Records from {newest['seq'] + 1} on are not anchored yet; only the hash chain protects them."
         )
     if older:
         lines.append(

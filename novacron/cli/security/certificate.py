@@ -1,4 +1,4 @@
-"""``novacron certificate``: what the node's certificate says, and renewal."""
+"""``novacron certificate``: show, renew, list and revoke node certificates."""
 
 from __future__ import annotations
 
@@ -32,22 +32,20 @@ _DAY = 86400.0
 
 
 def register(subparsers: Subparsers) -> None:
-    """Add ``certificate`` and its actions."""
     parser = subparsers.add_parser(
         "certificate",
-        help="show and renew the node's certificate",
-        description="Show and renew the certificate with which this node meets others and serves\n"
-        "its API. Renewal happens by itself; these are for looking and for emergencies.",
+        help="Show, renew, list and revoke node certificates",
+        description="Manage the certificate that this node uses for peer connections and its API. Renewal is\nautomatic; these commands are for inspection and emergencies.",
         formatter_class=Formatter,
         epilog=manual(
             examples=[
-                ("novacron certificate show", "names, dates, and whether anything is wrong"),
-                ("novacron certificate renew", "issue a new one now"),
+                ("novacron certificate show", "show names, validity and problems"),
+                ("novacron certificate renew", "issue a new certificate now"),
             ],
             files={
                 "DATA_DIR/pki/node.pem": "the node's key and certificate",
-                "DATA_DIR/pki/ca.pem": "the authority that others must trust",
-                "DATA_DIR/pki/ca.key": "its key, encrypted by the keyring",
+                "DATA_DIR/pki/ca.pem": "the CA certificate",
+                "DATA_DIR/pki/ca.key": "the CA's key, encrypted with the keyring",
             },
         ),
     )
@@ -56,35 +54,34 @@ def register(subparsers: Subparsers) -> None:
     show = add_action(
         actions,
         "show",
-        "show and check the certificate",
+        "Show and check the node's certificate",
         "Show the certificate, and check its chain, name, key and dates.",
         [
-            ("novacron certificate show", "everything a person wants to know"),
-            ("novacron certificate show --pem > node.pem", "without the key, for others"),
+            ("novacron certificate show", "show the details"),
+            (
+                "novacron certificate show --pem > node.pem",
+                "export the certificate without its key",
+            ),
         ],
-        {"0": "the certificate can be used", "1": "it cannot; what is wrong is listed"},
+        {"0": "the certificate is valid", "1": "problems were found and listed"},
     )
-    show.add_argument("--pem", action="store_true", help="print the certificate itself")
+    show.add_argument("--pem", action="store_true", help="print the certificate as PEM")
     show.set_defaults(run=show_certificate)
 
     renew = add_action(
         actions,
         "renew",
-        "issue a new certificate",
-        "Issue a new key and certificate with the node's own authority; a running node takes them\n"
-        "into use within a minute, for new sessions. A node that has joined another's authority\n"
-        "and is no voter has a peer issue it, for which it must run.",
-        [("novacron certificate renew", "after the clock was put right, for example")],
+        "Renew the node's certificate",
+        "Issue a new key and certificate from the node's own CA. A running node uses them for new\nconnections within a minute. A non-voter that joined another node's CA must be running,\nbecause a peer issues its certificate.",
+        [("novacron certificate renew", "for example after correcting the clock")],
     )
     renew.set_defaults(run=renew_certificate)
 
     listing = add_action(
         actions,
         "list",
-        "list what was issued to other nodes",
-        "List the certificates that this node's authority has issued to nodes that joined it, and\n"
-        "their state: valid, expired, revoked, or replaced where they are of an authority that\n"
-        "`pki rotate finish` has left behind: such a node has to join again.",
+        "List the certificates issued to other nodes",
+        "List the certificates that this node's CA has issued to joined nodes, with their state: valid,\nexpired, revoked or replaced. Replaced means issued by a CA that `pki rotate finish` retired;\nthat node must join again.",
         [("novacron certificate list --json", "for scripts")],
     )
     listing.set_defaults(run=list_certificates)
@@ -92,23 +89,20 @@ def register(subparsers: Subparsers) -> None:
     revoke = add_action(
         actions,
         "revoke",
-        "make a node's certificates invalid, everywhere",
-        "Revoke every valid certificate of a node, or one by its serial: on a voter or the first\n"
-        "node. A running node ends the sessions at once and tells its peers, which tell theirs;\n"
-        "one that is away learns of it when it meets any of them. It cannot be undone: a node that is\n"
-        "to come back joins again.",
+        "Revoke a node's certificates cluster-wide",
+        "Revoke all valid certificates of a node, or one certificate by serial. Run this on a voter or the\nfirst node. A running node closes the affected connections immediately and passes the CRL on;\nan offline node receives it when it reconnects. This cannot be undone: a revoked node must\njoin again.",
         [
             (
                 "novacron certificate revoke 7d0c0c57 --reason key-compromise",
-                "a node that was stolen",
+                "revoke a stolen node",
             ),
-            ("novacron certificate revoke 4f1e…", "one certificate, by the serial of `list`"),
+            ("novacron certificate revoke 4f1e…", "one certificate, by its serial in `list`"),
         ],
     )
     revoke.add_argument(
         "target",
         metavar="NODE|SERIAL",
-        help="a node's id, its beginning or its host name, or a serial",
+        help="node id, id prefix or host name, or a certificate serial",
     )
     revoke.add_argument(
         "--reason",
@@ -120,7 +114,7 @@ def register(subparsers: Subparsers) -> None:
             "privilege-withdrawn",
         ),
         default="unspecified",
-        help="what others are told (RFC 5280)",
+        help="revocation reason (RFC 5280)",
     )
     revoke.set_defaults(run=revoke_certificates)
 
@@ -183,8 +177,8 @@ def renew_certificate(args: argparse.Namespace) -> int:
     if settings.security.certificate is not None:
         raise ArgumentError(
             "cannot renew the certificate",
-            why="it was issued outside, by an authority this node has no key of",
-            remedy="put a new one in its place; a running node takes it within a minute",
+            why="the certificate was issued by an external CA",
+            remedy="replace the certificate file; a running node loads it within a minute",
             key="security.certificate",
         )
     if (node.directory.pki / "joined.json").exists():
@@ -208,7 +202,7 @@ def _configured_names(node: StoredNode) -> tuple[str, ...]:
 
 
 def own_material(node: StoredNode) -> OwnMaterial:
-    """The source of the certificate of a node that holds its own authority."""
+    """Return the certificate source of a node that has its own CA."""
     from novacron.security.pki.own_material import OwnMaterial
 
     security, names = node.settings.security, _configured_names(node)
@@ -243,9 +237,8 @@ def _renew_joined(args: argparse.Namespace, node: StoredNode) -> Any:
             return {"serial": grant.serial, "not_after": documents.to_text(grant.not_after)}
         raise NodeNotRunningError(
             "cannot renew the certificate",
-            why="this node has joined another's authority, which it asks by way of its peers, and it "
-            "does not run",
-            remedy="start it; if its certificate has expired, join again: `novacron join`",
+            why="the node is not running, and must request its certificate from a peer",
+            remedy="start the node; if its certificate has expired, join again with `novacron join`",
         ) from exc
     return client.post("certificate/renew", None, "renew the certificate")
 
@@ -275,8 +268,8 @@ def revoke_certificates(args: argparse.Namespace) -> int:
     issuer = node.issuer()
     node.record("certificate.revoke", f"certificate:{args.target[:64]}", reason=args.reason)
     serials = issuer.revoke(args.target, args.reason)
-    text = f"Revoked {', '.join(serials) if serials else 'nothing: none of them is valid'}.\n"
-    text += "A running node ends their sessions within two seconds and tells the others."
+    text = f"Revoked {', '.join(serials) if serials else 'nothing: no matching certificate is valid'}.\n"
+    text += "A running node closes their connections within two seconds and notifies its peers."
     return report(args, {"revoked": serials}, text)
 
 

@@ -1,4 +1,4 @@
-"""``novacron keys``: the keyring's state, and making and rotating keys."""
+"""``novacron keys``: show the keyring, and create and rotate keys."""
 
 from __future__ import annotations
 
@@ -12,26 +12,23 @@ from novacron.security.keys.master_source import KeyReference
 
 
 def register(subparsers: Subparsers) -> None:
-    """Add ``keys`` and its actions."""
     parser = subparsers.add_parser(
         "keys",
-        help="look at and rotate the node's keys",
-        description="Look at and rotate the keys that the node's data are encrypted with.\n"
-        "Data keys are wrapped by the master key; old ones still open old data.",
+        help="Show and rotate the node's encryption keys",
+        description="Show and rotate the keys that encrypt the node's data. Data keys are wrapped by the master\nkey; old data keys are kept to decrypt old data.",
         formatter_class=Formatter,
         epilog=manual(
             examples=[
-                ("novacron keys status", "which keys there are and how old they are"),
+                ("novacron keys status", "list the keys and their ages"),
                 ("novacron keys rotate", "encrypt with a new data key from now on"),
-                ("novacron keys rotate --master", "make a new master key"),
+                ("novacron keys rotate --master", "replace the master key"),
                 (
                     "novacron keys init --to 'pkcs11:token=novacron;object=master'",
-                    "make a master key inside a hardware module",
+                    "create a master key in an HSM",
                 ),
             ],
             files={
-                "DATA_DIR/secrets/master.key": "the master key, unless security.master_key says "
-                "otherwise: keep a copy elsewhere",
+                "DATA_DIR/secrets/master.key": "the master key, unless security.master_key is set; keep a copy elsewhere",
                 "DATA_DIR/secrets/keyring.json": "the data keys, wrapped",
             },
         ),
@@ -41,26 +38,24 @@ def register(subparsers: Subparsers) -> None:
     status = add_action(
         actions,
         "status",
-        "show the keys, not what is in them",
-        "Show the data keys, their age and use, and which master keys open them. Also proves that\n"
-        "the configured one does, in its hardware module if it is in one.",
+        "Show the keyring's status",
+        "Show the data keys with their age and usage, and the master keys that unlock them; never the\nkey material. Also checks that the configured master key works, including one in an HSM.",
         [("novacron keys status --json", "for scripts")],
-        {"0": "the master key opens the keyring", "1": "it does not, or the keyring is damaged"},
+        {"0": "the master key unlocks the keyring", "1": "wrong master key, or corrupt keyring"},
     )
     status.set_defaults(run=show_status)
 
     init = add_action(
         actions,
         "init",
-        "make a master key",
-        "Make a master key where it is to be, before the first boot or before it replaces another:\n"
-        "in a file, or inside a hardware module, which it never leaves. Nothing is replaced.",
+        "Create a master key",
+        "Create a master key in a file, or in an HSM, which it never leaves. Run this before the first\nboot or before rotating to the new key. No existing key is replaced.",
         [
             (
                 "novacron keys init --to 'pkcs11:token=novacron;object=master' "
                 "--set security.pkcs11_module=/usr/lib/softhsm/libsofthsm2.so "
                 "--set security.pkcs11_pin=file:/etc/novacron/pin",
-                "AES with 256 bits, sensitive and not extractable",
+                "AES-256, sensitive and not extractable",
             ),
             ("novacron keys init --to file:/etc/novacron/master.key", "a file with mode 0600"),
         ],
@@ -76,18 +71,16 @@ def register(subparsers: Subparsers) -> None:
     rotate = add_action(
         actions,
         "rotate",
-        "make a new data key, or replace the master key",
-        "Make a new data key; with --master, replace the master key. Data stay as they are, and a\n"
-        "running node takes it over by itself. With --to, both master keys open the keyring until\n"
-        "security.master_key is set to the new one and the node reloaded (SIGHUP) or restarted.",
+        "Rotate the data key or the master key",
+        "Create a new data key or, with --master, replace the master key. Data is not re-encrypted, and\na running node picks up the change automatically. With --to, both master keys unlock the keyring\nuntil security.master_key names the new one and the node is reloaded (SIGHUP) or restarted.",
         [
             (
                 "novacron keys rotate --master",
-                "replace secrets/master.key; copy it elsewhere again",
+                "replace secrets/master.key; back it up again",
             ),
             (
                 "novacron keys rotate --master --to 'pkcs11:token=novacron;object=master'",
-                "go over to a key in a hardware module",
+                "switch to a key in an HSM",
             ),
         ],
     )
@@ -128,11 +121,11 @@ def make_master_key(args: argparse.Namespace) -> int:
     settings = load_beside_node(args).settings
     directory = data_directory_for(settings)
     reference = KeyReference(args.to, ModuleOptions.of(settings.security, directory, insist=True))
-    # On a node that has run it is recorded like any other key; before the first boot there is none.
+    # Audit this if the node has run; before the first boot there is no audit log.
     if directory.secrets.is_dir():
         StoredNode(args, change=True).record("key.make_master", "keyring", to=args.to)
     text = (
-        f"Made the master key {args.to}. Set security.master_key to it before the first boot; "
+        f"Created the master key {args.to}. Set security.master_key to it before the first boot; "
         "on a node that has booted, run `novacron keys rotate --master --to` with it first."
     )
     return report(args, reference.make(), text)
@@ -141,21 +134,18 @@ def make_master_key(args: argparse.Namespace) -> int:
 def rotate_keys(args: argparse.Namespace) -> int:
     if args.to and not args.master:
         raise ArgumentError(
-            "cannot use --to", why="it names a master key", remedy="add --master, or leave it out"
+            "cannot use --to", why="--to requires --master", remedy="add --master, or omit --to"
         )
     node = StoredNode(args, change=True)
     keyring = node.keyring()
     if not args.master:
         node.record("key.rotate", "keyring")
         id = keyring.rotate()
-        return report(args, {"active": id}, f"Data key {id} is in use now.")
-    # Checked before it is recorded: what is no reference may be a secret that was pasted here.
+        return report(args, {"active": id}, f"Data key {id} is now active.")
+    # Validate before auditing: an invalid reference may be a pasted secret.
     node.record("key.rotate_master", "keyring", to=KeyReference(args.to or "file:").text)
     keyring.rotate_master(args.to)
-    text = f"New master key in {node.directory.secrets / 'master.key'}. Copy it elsewhere again."
+    text = f"New master key in {node.directory.secrets / 'master.key'}. Back it up."
     if args.to:
-        text = (
-            f"The keyring opens with {args.to} as well now. Set security.master_key to it and reload "
-            "the node (systemctl reload novacron); the one before then no longer opens it."
-        )
+        text = f"{args.to} now also unlocks the keyring. Set security.master_key to it and reload the node (systemctl reload novacron); the previous key then stops working."
     return report(args, {"master_key": args.to or node.settings.security.master_key}, text)

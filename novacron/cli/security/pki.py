@@ -1,5 +1,4 @@
-"""``novacron pki``: the authority that the nodes of a cluster trust; to replace its key is in
-:mod:`novacron.cli.security.rotation`."""
+"""``novacron pki``: the cluster's CA. Rotation is in :mod:`novacron.cli.security.rotation`."""
 
 from __future__ import annotations
 
@@ -20,26 +19,22 @@ if TYPE_CHECKING:
 
 
 def register(subparsers: Subparsers) -> None:
-    """Add ``pki`` and its actions."""
     parser = subparsers.add_parser(
         "pki",
-        help="make, show and replace the cluster's certificate authority",
-        description="Make, show and replace the certificate authority of a cluster. The first node and the\n"
-        "voters hold its key; others join with tokens made there. Every node makes an authority of its own at its\n"
-        "first boot, so that a cluster can begin with any node.",
+        help="Create, show and rotate the cluster's CA",
+        description="Create, show and rotate the cluster's certificate authority (CA). The first node and the voters\nhold its key, and other nodes join with tokens created there. Every node creates its own CA at\nits first boot, so any node can start a cluster.",
         formatter_class=Formatter,
         epilog=manual(
             examples=[
                 ("novacron pki init --name berlin", "before the first boot of the first node"),
-                ("novacron pki show", "the hash that join tokens end with"),
-                ("novacron pki rotate begin", "replace its key, without a restart"),
+                ("novacron pki show", "show the CA hash that join tokens end with"),
+                ("novacron pki rotate begin", "replace the CA key without a restart"),
             ],
             files={
-                "DATA_DIR/pki/ca.key": "the authority's key, encrypted by the keyring: back it up "
-                "together with secrets/",
-                "DATA_DIR/pki/ca.pem": "its certificate",
-                "DATA_DIR/pki/issued.json": "what it has issued to other nodes",
-                "DATA_DIR/pki/crl.pem": "what was revoked",
+                "DATA_DIR/pki/ca.key": "the CA's key, encrypted with the keyring; back it up together with secrets/",
+                "DATA_DIR/pki/ca.pem": "the CA certificate",
+                "DATA_DIR/pki/issued.json": "certificates issued to other nodes",
+                "DATA_DIR/pki/crl.pem": "the certificate revocation list",
             },
         ),
     )
@@ -47,18 +42,17 @@ def register(subparsers: Subparsers) -> None:
     init = add_action(
         actions,
         "init",
-        "make the authority, or show that it is there",
-        "Make the authority and the keys it needs, on a node that has not booted yet. One that has\n"
-        "booted has one already, which is kept. Again is harmless.",
-        [("novacron pki init --name berlin", "a name for people, in the authority's certificate")],
+        "Create the CA if it does not exist",
+        "Create the CA and its keys on a node that has not booted yet. An existing CA is kept, so the\ncommand is safe to repeat.",
+        [("novacron pki init --name berlin", "put a readable name in the CA certificate")],
     )
     init.add_argument("--name", metavar="NAME", help="the cluster's name, 1 to 40 characters")
     init.set_defaults(run=init_authority)
     show = add_action(
         actions,
         "show",
-        "show the authority that this node trusts",
-        "Show the authority that this node trusts, whether it is its own or another node's.",
+        "Show the CA that this node trusts",
+        "Show the CA that this node trusts, whether its own or another node's.",
         [("novacron pki show --json", "for scripts")],
     )
     show.set_defaults(run=show_authority)
@@ -75,13 +69,13 @@ def init_authority(args: argparse.Namespace) -> int:
     name = args.name
     if name is not None and not (0 < len(name) <= 40 and name.isprintable()):
         raise ArgumentError(
-            "cannot name the cluster so",
-            why="a name has 1 to 40 printable characters",
-            remedy="choose another",
+            "invalid cluster name",
+            why="the name must have 1 to 40 printable characters",
+            remedy="choose another name",
         )
     made = found(directory, settings, name or "")
     description = _describe(directory, settings)
-    text = "The authority was made." if made else "The authority is there already."
+    text = "Created the CA." if made else "The CA already exists."
     return report(args, {"made": made, **description}, f"{text}\n{pairs(description)}")
 
 

@@ -1,4 +1,4 @@
-"""``novacron pki rotate``: replace the authority's key while the cluster runs."""
+"""``novacron pki rotate``: replace the CA key while the cluster is running."""
 
 from __future__ import annotations
 
@@ -16,38 +16,29 @@ if TYPE_CHECKING:
     from novacron.security.pki.rotation import Progress, Rotation
 
 LOOK_EVERY = 0.5
-"""Seconds between looks while ``status --wait`` waits; nodes report within about two."""
+"""For ``status --wait``; nodes report within about two seconds."""
 
 
 def register(actions: Subparsers) -> None:
-    """Add ``rotate`` and its actions to those of ``pki``."""
+    """Add the ``pki rotate`` subcommands."""
     parser = actions.add_parser(
         "rotate",
-        help="replace the authority's key while the cluster runs",
-        description="Replace the key of the cluster's authority, on one node that holds it, beside the\n"
-        "running nodes. Nobody is restarted, and no node that belongs to the cluster is refused at any\n"
-        "moment: first every node trusts both authorities, then each has its certificate issued by\n"
-        "the new one, then the old one is forgotten. Each step is one command; cut short anywhere, run\n"
-        "it again. A node that is down may miss all of it but the last step.",
+        help="Replace the CA key without downtime",
+        description="Replace the cluster's CA key while the nodes are running. Run this on one node that holds the\nkey. No node restarts, and no member is ever rejected: first all nodes trust both CAs, then the\nnew CA reissues every certificate, then the old CA is retired. Each step is one command; if\ninterrupted, run it again. A node may be down for every step but the last.",
         formatter_class=Formatter,
         epilog=manual(
             examples=[
-                ("novacron pki rotate begin", "have both authorities trusted"),
-                ("novacron pki rotate status --wait 5m", "until every node has said that it does"),
-                ("novacron pki rotate issue", "have the new authority issue; all nodes renew"),
-                (
-                    "novacron pki rotate status --wait 5m",
-                    "until every node uses what it was issued",
-                ),
-                ("novacron pki rotate finish", "forget the old authority and destroy its key"),
+                ("novacron pki rotate begin", "trust both CAs"),
+                ("novacron pki rotate status --wait 5m", "wait until every node trusts both"),
+                ("novacron pki rotate issue", "issue from the new CA; all nodes renew"),
+                ("novacron pki rotate status --wait 5m", "wait until every node has renewed"),
+                ("novacron pki rotate finish", "retire the old CA and destroy its key"),
             ],
             files={
-                "DATA_DIR/pki/ca.pem": "which authorities are trusted, the one that issues first, and "
-                "the signed list that says so",
-                "DATA_DIR/pki/ca.key": "the old authority's key until the rotation is finished, then "
-                "the new one's",
-                "DATA_DIR/pki/ca-….key": "the new authority's key meanwhile: back it up, too",
-                "DATA_DIR/pki/rotation.json": "what the nodes have reported",
+                "DATA_DIR/pki/ca.pem": "the trusted CAs, issuing CA first, and the signed trust bundle",
+                "DATA_DIR/pki/ca.key": "the old CA's key until the rotation finishes, then the new CA's",
+                "DATA_DIR/pki/ca-….key": "the new CA's key during the rotation; back it up too",
+                "DATA_DIR/pki/rotation.json": "the progress that the nodes have reported",
             },
         ),
     )
@@ -56,10 +47,8 @@ def register(actions: Subparsers) -> None:
     begin = add_action(
         steps,
         "begin",
-        "make the new key, and have every node trust both authorities",
-        "Make the new authority's key and certificate beside the old, and a list that names both,\n"
-        "signed by both. It goes from node to node within seconds. Nothing else changes yet, and\n"
-        "`novacron pki rotate abort` takes it back.",
+        "Create the new CA and trust both",
+        "Create the new CA's key and certificate, and a trust bundle that lists and is signed by both\nCAs. The bundle reaches all nodes within seconds. Nothing else changes yet, and\n`novacron pki rotate abort` rolls this step back.",
         [("novacron pki rotate begin --json", "for scripts")],
     )
     begin.set_defaults(run=begin_rotation)
@@ -67,35 +56,30 @@ def register(actions: Subparsers) -> None:
     status = add_action(
         steps,
         "status",
-        "show how far the rotation and each node is",
-        "Show which step was taken, which comes next, and which nodes are not ready for it. Known\n"
-        "nodes are those that have a valid certificate (see `novacron certificate list`).",
+        "Show the rotation's progress on each node",
+        "Show the last and next step, and the nodes that are not ready for it. This covers all nodes\nwith a valid certificate (see `novacron certificate list`).",
         [
-            ("novacron pki rotate status", "who is behind, and with what"),
-            ("novacron pki rotate status --wait 10m", "return as soon as nobody is"),
+            ("novacron pki rotate status", "list the nodes that are not ready"),
+            ("novacron pki rotate status --wait 10m", "wait until all nodes are ready"),
         ],
         {
-            "0": "every node is ready for the next step, or no rotation is going on",
-            "1": "a node is not ready; or failed, and standard error says what, why and what to do",
+            "0": "every node is ready for the next step, or no rotation is in progress",
+            "1": "a node is not ready, or the command failed; see standard error",
         },
     )
     status.add_argument(
         "--wait",
         metavar="TIME",
         type=duration,
-        help="wait so long until every node is ready, like 90s or 10m",
+        help="wait up to TIME for all nodes to be ready, e.g. 90s or 10m",
     )
     status.set_defaults(run=show_rotation)
 
     issue = add_action(
         steps,
         "issue",
-        "have the new authority issue from now on",
-        "Have the new authority issue every certificate, join tokens name it, and revocation lists be\n"
-        "signed by it. Nodes renew their certificates at once, and make their sessions anew with\n"
-        "them. A node that has not heard of the new authority yet is served all the same: certificates\n"
-        "come with a handover, the old authority's word for the new one. Join tokens from before stay\n"
-        "valid until the rotation is finished. From here there is no way back but another rotation.",
+        "Start issuing from the new CA",
+        "Use the new CA for all certificates, join tokens and CRLs. Nodes renew their certificates\nimmediately and reconnect. A node that does not know the new CA yet still works, because\ncertificates come with a cross-signature from the old CA. Earlier join tokens stay valid until\nthe rotation finishes. This step can be undone only by another rotation.",
         [("novacron pki rotate issue --json", "for scripts")],
     )
     issue.set_defaults(run=issue_anew)
@@ -103,33 +87,29 @@ def register(actions: Subparsers) -> None:
     finish = add_action(
         steps,
         "finish",
-        "forget the old authority, and destroy its key",
-        "Have the new authority trusted alone, and destroy the old one's key. Refused while a known\n"
-        "node uses a certificate of the old authority or has not said which ones it trusts; it is\n"
-        "named. Sessions with certificates of the old authority end, and join tokens from before the\n"
-        "step `issue` are revoked.",
+        "Retire the old CA and destroy its key",
+        "Trust only the new CA, and destroy the old CA's key. Fails, naming the nodes, while a node still\nuses a certificate from the old CA or has not reported which CAs it trusts. Connections that use\nold certificates are closed, and join tokens created before `issue` are revoked.",
         [
             ("novacron pki rotate finish", "once `status` says that every node is ready"),
             (
                 "novacron pki rotate finish --force",
-                "leave behind who is not: the node has to join again",
+                "drop nodes that are not ready; they must join again",
             ),
         ],
     )
     finish.add_argument(
         "--force",
         action="store_true",
-        help="also where nodes are not ready; they have to join again",
+        help="finish even if some nodes are not ready; they must join again",
     )
     finish.set_defaults(run=finish_rotation)
 
     abort = add_action(
         steps,
         "abort",
-        "give the new authority up, before it has issued",
-        "Have the old authority trusted alone again, and remove the new key. Possible until the step\n"
-        "`issue`.",
-        [("novacron pki rotate abort", "nothing has happened")],
+        "Abort the rotation before `issue`",
+        "Trust only the old CA again, and delete the new key. Possible only before `issue`.",
+        [("novacron pki rotate abort", "undo `begin`")],
     )
     abort.set_defaults(run=abort_rotation)
 
@@ -154,8 +134,7 @@ def begin_rotation(args: argparse.Namespace) -> int:
     return _done(
         args,
         progress,
-        f"The authority {progress.new} was made. Both are trusted by list {progress.number}, which "
-        "the nodes take within seconds.",
+        f"Created the CA {progress.new}. Trust bundle {progress.number} lists both CAs and reaches the nodes within seconds.",
     )
 
 
@@ -188,13 +167,12 @@ def issue_anew(args: argparse.Namespace) -> int:
     return _done(
         args,
         progress,
-        f"The authority {progress.new} issues from now on. {behind} of {len(progress.nodes)} nodes "
-        "are to have their certificates renewed by it, which they do at once.",
+        f"The CA {progress.new} now issues certificates. {behind} of {len(progress.nodes)} nodes need a new certificate and will renew immediately.",
     )
 
 
 def _renew_own(node: StoredNode) -> None:
-    """Unless the new authority has issued this node's certificate already."""
+    """Renew this node's certificate, unless the new CA has already issued it."""
     issuer = node.issuer()
     if not issuer.has_joined:
         own_material(node).material()
@@ -211,14 +189,13 @@ def finish_rotation(args: argparse.Namespace) -> int:
         left = behind if args.force else []
         print(as_json({**progress.describe(), "revoked_tokens": voided, "left_behind": left}))
         return 0
-    print(f"The authority {progress.old} is trusted alone now. The old one's key is destroyed.")
+    print(f"Only the CA {progress.old} is trusted now. The old CA's key was destroyed.")
     if voided:
-        print(f"Revoked {voided} join tokens of the old authority.")
+        print(f"Revoked {voided} join tokens of the old CA.")
     if behind:
-        print(f"Left behind, and to join again: {', '.join(behind)}.")
+        print(f"These nodes must join again: {', '.join(behind)}.")
     print(
-        "A running cluster knows it within seconds. Back up secrets/ and pki/; older backups of them "
-        "hold the old key: destroy those that you do not need for what was encrypted."
+        "Running nodes learn of this within seconds. Back up secrets/ and pki/. Older backups contain the old key: destroy those that you do not need to decrypt old data."
     )
     return 0
 
@@ -227,9 +204,7 @@ def abort_rotation(args: argparse.Namespace) -> int:
     node, rotation = _open(args, change=True)
     _record(node, "abort", rotation)
     progress = rotation.abort()
-    return _done(
-        args, progress, f"The authority {progress.old} is trusted alone; the new key is removed."
-    )
+    return _done(args, progress, f"Only the CA {progress.old} is trusted; the new key was deleted.")
 
 
 def _done(args: argparse.Namespace, progress: Progress, sentence: str) -> int:
@@ -245,9 +220,9 @@ def _print(args: argparse.Namespace, progress: Progress) -> None:
         return
     nodes: list[dict[str, Any]] = described.pop("nodes")
     if progress.stage == "none":
-        # Else it reads as if the authority were to be replaced, and the next step due.
+        # Otherwise the output would suggest that a rotation is under way.
         described = {
-            "stage": "none: no replacement is going on",
+            "stage": "none: no rotation in progress",
             "roots": progress.number,
             "cluster": progress.cluster,
             "authority": progress.old,

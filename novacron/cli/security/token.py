@@ -1,4 +1,4 @@
-"""``novacron token``: make, list, rotate and revoke API tokens."""
+"""``novacron token``: create, list, rotate and revoke API tokens."""
 
 from __future__ import annotations
 
@@ -33,37 +33,33 @@ from novacron.errors import ApiError
 
 _PUBLISH_SECONDS = 5.0
 _ROOM = 512
-"""Bytes. The longest token, a node's, has 136."""
+"""The longest token, a join token, has 136 bytes."""
 
 
 def register(subparsers: Subparsers) -> None:
-    """Add ``token`` and its actions."""
     parser = subparsers.add_parser(
         "token",
-        help="make, list, rotate and revoke API tokens",
-        description="Make, list, rotate and revoke the tokens that let programs and people use the API.\n"
-        "Works on the data directory, with or without a running node; a running one takes\n"
-        "over the change with the next request. With --cluster a running node is asked, and\n"
-        "the tokens are those that every node of its cluster takes.",
+        help="Create, list, rotate and revoke API tokens",
+        description="Create, list, rotate and revoke API tokens. Works on the data directory, whether or not the node\nis running; a running node applies changes from the next request. With --cluster, manages the\ntokens that all nodes accept, through a running node.",
         formatter_class=Formatter,
         epilog=manual(
             examples=[
                 (
                     "novacron token create prometheus --role viewer --ttl 90d",
-                    "may look, for 90 days; printed once, never again",
+                    "read-only for 90 days; printed only once",
                 ),
-                ("novacron token list", "all of them, without the secrets"),
+                ("novacron token list", "list all tokens, without secrets"),
                 (
                     "novacron token rotate 5f0c2b9d41e7a836 --grace 1h",
-                    "a new secret; the old one is accepted for an hour more",
+                    "a new secret; the old one works for another hour",
                 ),
-                ("novacron token revoke 5f0c2b9d41e7a836", "from the next request on"),
-                ("novacron token create ci --role operator --cluster", "every node takes it"),
+                ("novacron token revoke 5f0c2b9d41e7a836", "effective from the next request"),
+                ("novacron token create ci --role operator --cluster", "valid on all nodes"),
             ],
             files={
                 "DATA_DIR/secrets/tokens.json": "hashes of the tokens",
-                "DATA_DIR/secrets/join-tokens.json": "hashes of the tokens for nodes",
-                "DATA_DIR/secrets/admin.token": "the administrator's token of the first boot",
+                "DATA_DIR/secrets/join-tokens.json": "hashes of the join tokens",
+                "DATA_DIR/secrets/admin.token": "the admin token created at the first boot",
             },
         ),
     )
@@ -72,21 +68,18 @@ def register(subparsers: Subparsers) -> None:
     create = add_action(
         actions,
         "create",
-        "make a token",
-        "Make a token and print it. The node keeps only a hash: nothing prints it again.",
+        "Create a token",
+        "Create a token and print it. The node stores only a hash, so it cannot be shown again.",
         [
             (
                 "novacron token create backup --role operator --ttl 12h --output backup.token",
                 "into a file that only you can read",
             ),
-            (
-                "novacron token create --role node --ttl 10m",
-                "for `novacron join` on another machine",
-            ),
+            ("novacron token create --role node --ttl 10m", "for `novacron join` on another host"),
             (
                 "novacron token create acme --role operator --resource tenant:acme "
                 "--resource directory:/srv/acme",
-                "may move files of one tenant, below one directory",
+                "limited to one tenant's files in one directory",
             ),
         ],
     )
@@ -94,41 +87,38 @@ def register(subparsers: Subparsers) -> None:
         "name",
         metavar="NAME",
         nargs="?",
-        help="who will use it, 1 to 64 characters; may be left out for a node",
+        help="token name, 1 to 64 characters; optional with --role node",
     )
     create.add_argument(
         "--role",
         choices=("viewer", "operator", "admin", "node"),
         required=True,
-        help="what it may do: look, change, or also manage tokens and keys; node: let another "
-        "machine join this node's authority, once",
+        help="viewer: read; operator: also change; admin: also manage tokens and keys; node: single-use token for another node to join this node's CA",
     )
     create.add_argument(
         "--ttl",
         type=duration,
         metavar="TIME",
-        help="how long it is valid: 90s, 30m, 12h, 30d (default: until it is revoked; for a node "
-        "10m)",
+        help="token lifetime: 90s, 30m, 12h, 30d (default: until revoked; 10m with --role node)",
     )
     create.add_argument(
         "--node-id",
         metavar="UUID",
-        help="with --role node: the only node that it lets in, also where that id is in use",
+        help="with --role node: admit only this node id, even if it is already in use",
     )
     create.add_argument(
         "--resource",
         action="append",
         metavar="KIND:NAME",
-        help="narrow it to tenant:NAME or directory:/PATH, with * at the end for all that begin so; "
-        "may be given several times (default: everything the role gives)",
+        help="restrict the token to tenant:NAME or directory:/PATH; a trailing * matches a prefix (repeatable; default: no restriction)",
     )
     create.set_defaults(run=create_token)
 
     listing = add_action(
         actions,
         "list",
-        "list the tokens",
-        "List every token, and those that expired or were revoked in the last 30 days.",
+        "List tokens",
+        "List all tokens, including those that expired or were revoked in the last 30 days.",
         [("novacron token list --json", "for scripts")],
     )
     listing.set_defaults(run=list_tokens)
@@ -136,16 +126,17 @@ def register(subparsers: Subparsers) -> None:
     rotate = add_action(
         actions,
         "rotate",
-        "give a token a new secret",
-        "Give a token a new secret and print it. For the time of grace the old one is accepted as\n"
-        "well: put the new one wherever the old one is, and nobody is refused. Id, name, role and\n"
-        "resources stay. In secrets/admin.token it is replaced by this command.",
+        "Replace a token's secret",
+        "Give a token a new secret and print it. The old secret keeps working during the grace period, so\nclients can switch without downtime. The id, name, role and resources are kept. If the token is\nthe one in secrets/admin.token, that file is updated.",
         [
-            ("novacron token rotate 5f0c2b9d41e7a836 --grace 1d --ttl 90d", "also renews it"),
-            ("novacron token rotate 5f0c2b9d41e7a836 --grace 0", "the old one has leaked"),
+            (
+                "novacron token rotate 5f0c2b9d41e7a836 --grace 1d --ttl 90d",
+                "also extend its lifetime",
+            ),
+            ("novacron token rotate 5f0c2b9d41e7a836 --grace 0", "after the old secret has leaked"),
         ],
     )
-    rotate.add_argument("id", metavar="ID", help="the id, not the token")
+    rotate.add_argument("id", metavar="ID", help="token id, not its secret")
     rotate.add_argument(
         "--grace",
         type=_grace,
@@ -157,31 +148,31 @@ def register(subparsers: Subparsers) -> None:
         "--ttl",
         type=duration,
         metavar="TIME",
-        help="how long the token is valid from now on (default: as long as before)",
+        help="new lifetime, counted from now (default: unchanged)",
     )
     rotate.set_defaults(run=rotate_token)
 
     revoke = add_action(
         actions,
         "revoke",
-        "make a token invalid",
-        "Make a token invalid, from the next request on. Twice is harmless.",
+        "Revoke a token",
+        "Revoke a token, effective from the next request. Safe to repeat.",
         [("novacron token revoke 5f0c2b9d41e7a836", "by the id that `list` shows")],
     )
-    revoke.add_argument("id", metavar="ID", help="the id, not the token")
+    revoke.add_argument("id", metavar="ID", help="token id, not its secret")
     revoke.set_defaults(run=revoke_token)
 
     for action in (create, rotate):
         action.add_argument(
             "--output",
             metavar="FILE",
-            help="write it to a new file with mode 0600, do not print it",
+            help="write the secret to a new file with mode 0600 instead of printing it",
         )
     for action in (create, listing, rotate, revoke):
         action.add_argument(
             "--cluster",
             action="store_true",
-            help="tokens that every node of the cluster takes; without PostgreSQL, change them on a voter",
+            help="manage cluster-wide tokens; without PostgreSQL, change them on a voter",
         )
         add_address_options(action)
 
@@ -192,12 +183,12 @@ def create_token(args: argparse.Namespace) -> int:
     _check_arguments(args)
     resources = list(check_patterns(args.resource or EVERYTHING))
     about = {"name": args.name, "role": args.role, "resources": resources}
-    # A token that cannot be recorded, or written down for its holder, is not left valid.
+    # Revoke the token if it cannot be audited or written to the output file.
     with contextlib.ExitStack() as undo, contextlib.ExitStack() as output:
         write = output.enter_context(_output(args.output))
         if args.cluster:
             client, wanted = client_for(args), {**about, "ttl": args.ttl, "scope": "cluster"}
-            created = client.post("tokens", wanted, "make the token")
+            created = client.post("tokens", wanted, "create the token")
             id, secret = created["id"], created["secret"]
             undo.callback(client.delete, _route(id), "revoke the token that could not be written")
         elif args.role == "node":
@@ -211,7 +202,7 @@ def create_token(args: argparse.Namespace) -> int:
             node.record("token.create", f"token:{id}", name=args.name or "", role="node")
             if not _wait_for_voters(node, id):
                 about["warnings"].append(
-                    "the other voters do not know it yet: join by way of this node"
+                    "the other voters do not have this token yet; join through this node"
                 )
         else:
             node = StoredNode(args, change=True)
@@ -235,7 +226,7 @@ def list_tokens(args: argparse.Namespace) -> int:
             raise NodeUnreachableError(
                 "cannot list the cluster's tokens",
                 why=str(answer["cluster_unavailable"]),
-                remedy="try again later; without --cluster the node's own are listed",
+                remedy="try again later, or omit --cluster to list this node's tokens",
             )
         found = [entry for entry in answer["tokens"] if entry["scope"] == "cluster"]
         columns.append("created_by")
@@ -271,32 +262,33 @@ def revoke_token(args: argparse.Namespace) -> int:
         (joins if join_token else node.tokens()).revoke_blocking(args.id)
         if join_token and join_token.published and not _wait_for_voters(node, args.id):
             print(
-                "novacron: the other voters do not know yet: revoke it there too", file=sys.stderr
+                "novacron: the other voters have not been notified; revoke the token there too",
+                file=sys.stderr,
             )
-    return report(args, {"revoked": args.id}, f"Token {args.id} is not valid any more.")
+    return report(args, {"revoked": args.id}, f"Revoked token {args.id}.")
 
 
 def _check_arguments(args: argparse.Namespace) -> None:
     if args.node_id is not None and args.role != "node":
         raise ArgumentError(
-            "cannot use --node-id", why="only --role node has use for it", remedy="leave it out"
+            "cannot use --node-id", why="--node-id requires --role node", remedy="omit --node-id"
         )
     if args.role == "node" and (args.cluster or args.resource):
         raise ArgumentError(
             "cannot use --cluster or --resource",
-            why="a join token is of the node that holds the authority, and for one node",
-            remedy="leave them out",
+            why="a join token is issued by the node that holds the CA, and admits one node",
+            remedy="omit both options",
         )
     if args.name is None and args.role != "node":
         raise ArgumentError(
-            "cannot make the token",
-            why="it has no name",
-            remedy=f"say who will use it: novacron token create NAME --role {args.role}",
+            "cannot create the token",
+            why="no name was given",
+            remedy=f"give a name: novacron token create NAME --role {args.role}",
         )
 
 
 def _join_warnings(node: StoredNode) -> list[str]:
-    """Reasons why other nodes cannot join this one yet."""
+    """Return the reasons why other nodes cannot join this node yet."""
     api = node.settings.api
     try:
         # A running node may have other settings than this command was given.
@@ -305,15 +297,18 @@ def _join_warnings(node: StoredNode) -> list[str]:
         loopback = is_loopback(api.listen_address)
     if api.tls == "off" or (api.tls == "auto" and loopback):
         return [
-            "nobody can join yet: the REST interface has no TLS"
-            + (" and listens on loopback alone" if loopback else "")
-            + "; set api.listen_address to an address that others reach, or api.tls to on"
+            "no node can join yet: the REST API has TLS disabled"
+            + (" and listens only on loopback" if loopback else "")
+            + "; set api.listen_address to a reachable address, or api.tls to on"
         ]
     return []
 
 
 def _wait_for_voters(node: StoredNode, id: str) -> bool:
-    """Whether the running node has published the join token as it is now, or has nobody to tell."""
+    """Wait until the node has published a join token's state to the other voters.
+
+    Return False on a timeout or if the node is not running, and True if there are no other voters.
+    """
     from novacron.security.pki.ledger import Ledger, key_holders
 
     if not key_holders(Ledger(node.directory).read(), time.time()) - {node.node_id()}:
@@ -340,8 +335,10 @@ def _route(id: str) -> str:
 
 @contextlib.contextmanager
 def _output(path: str | None) -> Iterator[Callable[[str], object]]:
-    """Yield a function that writes a secret to the new file *path*, if there is one. Its room is
-    reserved first: a secret that may be the only valid one must not meet a full disk."""
+    """Yield a function that writes a secret to the new file *path*, if one is given.
+
+    Space is reserved first, so that a full disk cannot lose the only valid secret.
+    """
     if not path:
         yield lambda secret: None
         return
@@ -352,12 +349,12 @@ def _output(path: str | None) -> Iterator[Callable[[str], object]]:
             raise ArgumentError(
                 f"cannot write to {path}",
                 why=exc.strerror or type(exc).__name__,
-                remedy="free space there, or name a file on another file system; nothing was changed",
+                remedy="free up space, or choose another file system; nothing was changed",
             ) from exc
         yield lambda secret: file.truncate(file.write(f"{secret}\n".encode()))
 
 
 def _hand_over(args: argparse.Namespace, about: dict[str, Any], secret: str, name: str) -> int:
     if args.output:
-        return report(args, about, f"{name} is in {args.output}.")
+        return report(args, about, f"{name} was written to {args.output}.")
     return report(args, {**about, "token": secret}, secret)

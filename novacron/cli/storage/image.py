@@ -1,4 +1,4 @@
-"""``novacron image``: what virtual machines start from."""
+"""``novacron image``: manage disk images, ISOs and kernels."""
 
 from __future__ import annotations
 
@@ -32,50 +32,45 @@ from novacron.errors import ApiError
 
 
 def register(subparsers: Subparsers) -> None:
-    """Add ``image`` and its actions."""
     actions = add_group(
         subparsers,
         "image",
-        "disk images and installation media",
-        "Bring disk images, installation media and kernels to the node of this host, and look after\n"
-        "them. Without an action it lists.",
+        "Manage disk images and ISOs",
+        "Import and manage disk images, ISOs and kernels. The default action is `list`.",
         [
             (
                 "novacron image import debian-12.qcow2",
                 "then: novacron vm create web --image debian-12",
             ),
-            ("novacron image", "what there is"),
+            ("novacron image", "list images"),
         ],
     )
     bring = add_node_action(
         actions,
         "import",
         import_image,
-        "bring an image to the node",
-        "Bring a disk image (qcow2 or raw) or an installation medium (ISO) to the node: a file of this\n"
-        "machine, or a URL that the node fetches. It is checked before it is there.",
+        "Import an image from a file or URL",
+        "Import a disk image (qcow2 or raw) or an ISO from a local file, or from a URL that the node\ndownloads. The image is validated before it becomes available.",
         [
-            ("novacron image import debian-12.qcow2", "a file; the image is called debian-12"),
+            ("novacron image import debian-12.qcow2", "import a file as debian-12"),
             (
                 "novacron image import https://images.example.org/debian-12.qcow2 --sha256 9f2b…",
-                "the node fetches it, and keeps it if the hash is right",
+                "download and verify the checksum",
             ),
         ],
     )
-    bring.add_argument("source", metavar="FILE|URL", help="file of this machine, or http(s) URL")
-    bring.add_argument("--name", type=name, metavar="NAME", help="its name (default: the file's)")
+    bring.add_argument("source", metavar="FILE|URL", help="local file, or http(s) URL")
+    bring.add_argument("--name", type=name, metavar="NAME", help="image name (default: from FILE)")
     bring.add_argument(
         "--sha256",
         metavar="HASH|FILE",
-        help="refuse it if its SHA-256 is another; FILE: the SHA256SUMS that came with it",
+        help="expected SHA-256, or a SHA256SUMS file that lists it",
     )
-    bring.add_argument(
-        "--pool", metavar="POOL", help="where it is kept; `novacron pool` lists them"
-    )
+    bring.add_argument("--pool", metavar="POOL", help="storage pool (see `novacron pool`)")
     bring.add_argument(
         "--kind",
         choices=("disk", "iso", "boot"),
-        help="what it is, where its content does not say (boot: a kernel or initrd)",
+        help="image type, if it cannot be detected (boot: a kernel or initrd)",
     )
     add_task_options(bring)
 
@@ -83,29 +78,29 @@ def register(subparsers: Subparsers) -> None:
         actions,
         "list",
         list_images,
-        "list the images",
-        "List the images of all nodes, and what uses them; with --node, those of one node.",
+        "List images",
+        "List the images on all nodes and the VMs that use them; with --node, on one node.",
         [("novacron image list --json | jq -r '.images[].name'", "for scripts")],
     )
     show = add_node_action(
         actions,
         "show",
         show_image,
-        "show everything about an image",
-        "Show an image with its copies and uses in the cluster.",
-        [("novacron image show debian-12", "also where it came from, and its hash")],
+        "Show the details of an image",
+        "Show an image with its copies and users across the cluster.",
+        [("novacron image show debian-12", "includes its source and checksum")],
     )
-    show.add_argument("name", metavar="IMAGE", help="its name or id; NAME@NODE for a duplicate")
+    show.add_argument("name", metavar="IMAGE", help="image name or id; NAME@NODE if ambiguous")
 
     delete = add_node_action(
         actions,
         "delete",
         delete_images,
-        "delete images",
-        "Delete images on all nodes; with --node, only that node's copy. One in use is refused.",
+        "Delete images",
+        "Delete images on all nodes; with --node, only that node's copy. An image in use is not deleted.",
         [("novacron image delete debian-11", "free its space")],
     )
-    delete.add_argument("names", nargs="+", metavar="IMAGE", help="their names or ids")
+    delete.add_argument("names", nargs="+", metavar="IMAGE", help="image names or ids")
     add_quiet_option(delete)
     add_shared_options(actions)
 
@@ -118,7 +113,7 @@ def import_image(args: argparse.Namespace) -> int:
     if args.sha256 is not None:
         sums = Path(args.sha256).expanduser()
         text = (
-            read_file(sums, "the sums").decode(errors="surrogateescape")
+            read_file(sums, "the checksum file").decode(errors="surrogateescape")
             if sums.is_file()
             else args.sha256
         )
@@ -135,8 +130,8 @@ def import_image(args: argparse.Namespace) -> int:
         if "://" in args.source:
             raise ArgumentError(
                 f"cannot import {args.source}",
-                why="the node fetches from http:// and https:// alone",
-                remedy="download it, then import the file",
+                why="only http:// and https:// URLs are supported",
+                remedy="download the file, then import it",
             )
         given.setdefault("name", name_of(args.source))
         task = upload_image(work, given, args.source)
@@ -147,17 +142,14 @@ def _imported(work: Work, task: Task) -> str:
     image = work.follower.get(f"images/{part(task['subject'])}", "")
     shown = cell(image["name"])
     use = {"disk": f"--image {shown}", "iso": f"--iso {shown}", "boot": f"--kernel {shown}"}
-    return (
-        f"{shown} is there, {size(image['size_bytes'])}; "
-        f"`novacron vm create NAME {use[image['kind']]}` starts a machine from it"
-    )
+    return f"imported {shown} ({size(image['size_bytes'])}); use it with `novacron vm create NAME {use[image['kind']]}`"
 
 
 _COLUMNS = ("name", "kind", "size", "file", "pool", "nodes", "used by")
 
 
 def _in_cluster(client: NodeClient, call: Callable[[str], Any], path: str) -> Any:
-    """*call* for the whole cluster, unless --node names a node or the node's release is older."""
+    """Call the cluster-wide form of *path*, or the node's own with --node or an old release."""
     if not client.node:
         try:
             return call(f"cluster/{path}")
@@ -179,7 +171,7 @@ def list_images(args: argparse.Namespace) -> int:
             table(columns, [[row[one] for one in columns] for row in rows], least=("file", "pool"))
         )
     else:
-        print("no images; `novacron image import FILE` brings one")
+        print("no images; add one with `novacron image import FILE`")
     return 0
 
 
@@ -219,7 +211,7 @@ def delete_images(args: argparse.Namespace) -> int:
             print_error(error)
         else:
             if not args.quiet and not args.json:
-                print(f"{cell(image)} is deleted")
+                print(f"deleted image {cell(image)}")
     if args.json:
         print(as_json({"deleted": deleted}))
     return 0 if len(deleted) == len(args.names) else FAILED

@@ -1,4 +1,4 @@
-"""``novacron pool``: where disks and images lie."""
+"""``novacron pool``: manage storage pools."""
 
 from __future__ import annotations
 
@@ -13,20 +13,18 @@ from novacron.cli.task_progress import FAILED
 
 
 def register(subparsers: Subparsers) -> None:
-    """Add ``pool`` and its actions."""
     actions = add_group(
         subparsers,
         "pool",
-        "where disks and images lie",
-        "The directories that disks and images lie in. The configuration names them: vm.pools, and\n"
-        "vm.shared_pools for those that all nodes mount.",
-        [("novacron pool", "how much room there is")],
+        "List and check storage pools",
+        "Storage pools are the directories that hold disks and images. They are configured in vm.pools,\nand in vm.shared_pools if all nodes mount them.",
+        [("novacron pool", "show the free space")],
     )
     add_node_action(
         actions,
         "list",
         list_pools,
-        "list the pools",
+        "List storage pools",
         "List the pools, with their space and the nodes that share them.",
         [("novacron pool list --json", "for scripts")],
     )
@@ -34,9 +32,8 @@ def register(subparsers: Subparsers) -> None:
         actions,
         "check",
         check_pools,
-        "compare the pools with the records",
-        "Compare records, backing chains and files, and name what is orphaned, missing or broken.\n"
-        "Exits with 1 if anything remains to be done.",
+        "Check pools for orphaned or missing files",
+        "Compare records, backing chains and files, and report what is orphaned, missing or broken.\nExits with 1 if any problem remains.",
         [
             ("novacron pool check", "all pools; changes nothing"),
             ("novacron pool check fast --repair", "clean up the pool fast"),
@@ -50,12 +47,11 @@ def register(subparsers: Subparsers) -> None:
         actions,
         "accept",
         accept_pool,
-        "take a new or replaced directory for a pool",
-        "Take the pool's directory as it is now, although it is not the one that the node knows.\n"
-        "Do not use this for a pool that is merely unmounted: new disks would land in the mount point.",
+        "Accept a new or replaced directory for a pool",
+        "Accept the pool's current directory, although it is not the one that the node recorded. Do not\nuse this for a pool that is merely unmounted: new disks would be written to the mount point.",
         [("novacron pool accept fast", "after its disk was replaced")],
     )
-    accept.add_argument("pool", metavar="POOL", help="its name")
+    accept.add_argument("pool", metavar="POOL", help="pool name")
     add_shared_options(actions)
 
 
@@ -86,13 +82,13 @@ def check_pools(args: argparse.Namespace) -> int:
         lines.append(cell(f"{finding['kind']}: {where}: {finding['summary']}"))
         done = "moved to the trash" if finding["kind"] == "orphan" else "repaired"
         lines.append("  " + (done if finding["repaired"] else cell(finding["remedy"])))
-    print_answer(args, report, "\n".join(lines) or "records, backing chains and files agree")
+    print_answer(
+        args, report, "\n".join(lines) or "records, backing chains and files are consistent"
+    )
     return 0 if report["clean"] else FAILED
 
 
 def accept_pool(args: argparse.Namespace) -> int:
     pool = client_for(args).post(f"pools/{part(args.pool)}/accept", None)
-    text = (
-        f"{pool['path']} is now the pool {pool['name']}; `novacron pool check` names what it lacks"
-    )
+    text = f"accepted {pool['path']} for pool {pool['name']}; `novacron pool check` lists missing files"
     return print_answer(args, pool, cell(text))

@@ -1,4 +1,4 @@
-"""``novacron replica``: the copies that a node holds of other nodes' machines."""
+"""``novacron replica``: manage the replicas that a node holds of other nodes' VMs."""
 
 from __future__ import annotations
 
@@ -22,20 +22,18 @@ from novacron.cli.vm.arguments import name
 
 
 def register(subparsers: Subparsers) -> None:
-    """Add ``replica`` and its actions."""
     actions = add_group(
         subparsers,
         "replica",
-        "copies of other nodes' virtual machines",
-        "The copies that a node holds of machines with --replicate. `novacron cluster status` says\n"
-        "which node holds which.",
-        [("novacron replica list --node node-b", "what that node holds")],
+        "Manage replicas of other nodes' VMs",
+        "Manage the replicas that a node holds of VMs with --replicate. `novacron cluster status` shows\nwhich node holds each replica.",
+        [("novacron replica list --node node-b", "list that node's replicas")],
     )
     add_node_action(
         actions,
         "list",
         list_replicas,
-        "list the replicas of a node",
+        "List a node's replicas",
         "List the replicas that a node holds, and how old they are.",
         [("novacron replica list --json", "for scripts")],
     )
@@ -43,23 +41,21 @@ def register(subparsers: Subparsers) -> None:
         actions,
         "clone",
         clone_replica,
-        "make a new machine from a replica",
-        "Make a new, stopped machine from a replica, with network addresses of its own and without\n"
-        "published ports: to go on after the loss of a node, or to see whether the replica is good.",
+        "Create a VM from a replica",
+        "Create a new, stopped VM from a replica, with new MAC addresses and no published ports. Use this\nto recover from the loss of a node, or to test the replica.",
         [("novacron replica clone db db-2 --node node-b", "on the node that holds it")],
     )
     delete = add_node_action(
         actions,
         "delete",
         delete_replica,
-        "delete a replica",
-        "Delete the replica of a machine whose node is gone for good. For any other machine use\n"
-        "`novacron vm edit VM --replicate off`: its next round would make the replica anew.",
+        "Delete a replica",
+        "Delete the replica of a VM whose node is permanently lost. For any other VM, use\n`novacron vm edit VM --replicate off`, or the next replication would recreate the replica.",
         [("novacron replica delete db --node node-b", "frees its space")],
     )
     for parser in (clone, delete):
-        parser.add_argument("replica", metavar="VM", help="name or id of the machine that it is of")
-    clone.add_argument("new", type=name, metavar="NEW", help="the new machine's name")
+        parser.add_argument("replica", metavar="VM", help="name or id of the replicated VM")
+    clone.add_argument("new", type=name, metavar="NEW", help="name of the new VM")
     add_task_options(clone)
     add_quiet_option(delete)
     add_shared_options(actions)
@@ -71,14 +67,14 @@ def list_replicas(args: argparse.Namespace) -> int:
         [one["name"], one["id"][:8], one["source"], ago(one["copied_at"]), size(one["used_bytes"])]
         for one in answer["replicas"]
     ]
-    text = table(("vm", "id", "from", "copied", "used"), rows) if rows else "no replicas"
+    text = table(("vm", "id", "source", "synced", "used"), rows) if rows else "no replicas"
     return print_answer(args, answer, text)
 
 
 def clone_replica(args: argparse.Namespace) -> int:
     def said(task: Task) -> str:
         new, at = cell(args.new), clock(task["result"]["copied_at"], precise=True)
-        return f"{new} is {cell(args.replica)} as of {at}; `novacron vm start {new}` starts it"
+        return f"created {new} from {cell(args.replica)} as of {at}; start it with `novacron vm start {new}`"
 
     path = f"replicas/{part(args.replica)}/clone"
     with Work(args) as work:
@@ -87,5 +83,5 @@ def clone_replica(args: argparse.Namespace) -> int:
 
 def delete_replica(args: argparse.Namespace) -> int:
     answer = client_for(args).delete(f"replicas/{part(args.replica)}")
-    text = f"the replica of {cell(args.replica)} is deleted"
+    text = f"deleted the replica of {cell(args.replica)}"
     return print_answer(args, answer, text)
