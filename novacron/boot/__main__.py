@@ -1,14 +1,14 @@
-"""``python -m novacron.boot``: boot a node, serve until told to stop.
+"""``python -m novacron.boot``: boot a node and run it until it is stopped.
 
-The order of the imports below is part of the boot's speed: what a usage error, ``--check`` or a bad
-configuration does not need is imported after they had their chance to end the process.
+Import order matters for speed: modules that a usage error, ``--check`` or a bad configuration does
+not need are imported only after those cases have exited.
 """
 
 from __future__ import annotations
 
 import gc
 
-# A boot makes tens of thousands of objects that stay: collecting garbage among them finds none.
+# A boot allocates tens of thousands of long-lived objects, so garbage collection is wasted.
 gc.disable()
 
 import os  # noqa: E402
@@ -24,7 +24,7 @@ from novacron.standard_streams import (  # noqa: E402
 
 open_missing()
 
-# It would look through every installed package for plugins of its own, which there are none of: 18 ms.
+# pydantic would spend 18 ms scanning installed packages for plugins, and there are none.
 os.environ.setdefault("PYDANTIC_DISABLE_PLUGINS", "__all__")
 
 from novacron.boot.process_start import process_start  # noqa: E402
@@ -34,14 +34,16 @@ INTERPRETER_SECONDS = START.elapsed()
 
 
 def leave(number: int, frame: object) -> None:
-    """SIGTERM or SIGINT before the node handles signals: nothing has been entered, so nothing is
-    to be undone. No exception: it could surface in the middle of any import."""
+    """Exit on a SIGTERM or SIGINT received before the node installs its signal handlers.
+
+    Nothing needs rolling back yet. An exception could surface in the middle of any import.
+    """
     os.write(2, b"stopped before the boot began\n")
     os._exit(0)
 
 
 def main(arguments: list[str] | None = None) -> int:
-    """Returns the exit status: 0, 1, 2, 3 or 78 as ``--help`` says."""
+    """Boot or inspect a node, and return the exit status (0, 1, 2, 3 or 78; see ``--help``)."""
     from novacron.node.arguments import parse
 
     args = parse(arguments)
@@ -52,7 +54,7 @@ def main(arguments: list[str] | None = None) -> int:
         try:
             sys.stdout.flush()
         except OSError:
-            give_up_output()  # A node goes on without it, and so does its exit status.
+            give_up_output()  # Lost output does not affect the exit status.
         return status
     from novacron.node.inspect import analyze, check, show_plan
 
@@ -70,5 +72,5 @@ if __name__ == "__main__":
     # There is nothing to reload yet; the default would end the process.
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
     ended = main()
-    gc.freeze()  # The interpreter's last look for garbage would go through all that was imported.
+    gc.freeze()  # Skip the final garbage collection over all imported modules.
     sys.exit(ended)

@@ -1,6 +1,6 @@
 """Reading, writing and locking the files that the node and the command line both change.
 
-Every function blocks. A failure of the disk is raised as StorageFailedError, with a remedy.
+All functions block. Disk errors are raised as StorageFailedError, with a remedy.
 """
 
 from __future__ import annotations
@@ -30,22 +30,21 @@ _CONVERTERS: dict[str, Callable[[Any], Any]] = {
     "bytes": lambda text: base64.b64decode(text, validate=True),
     "tuple[str, ...]": lambda items: tuple(map(str, items)),
 }
-"""From JSON to the field of a record, by the field's annotation."""
+"""Converters from JSON values to record fields, by field annotation."""
 
 _PATIENCE = 5.0
-"""Seconds. A holder writes one small file; one that takes longer hangs on its disk."""
+"""A lock holder writes one small file; taking longer means that its disk hangs."""
 
 
 @contextlib.contextmanager
 def held(path: Path, *, patience: float = _PATIENCE) -> Iterator[None]:
-    """Hold an exclusive ``flock`` on *path*, which is created and never removed: removing a lock
-    file lets two processes lock two different files of the same name.
+    """Hold an exclusive ``flock`` on *path*. Blocks, so call it in a worker thread.
 
-    Blocks up to *patience* seconds: call it in a worker thread.
+    The lock file is never deleted, or two processes could lock different files of the same name.
 
     Raises:
-      LockedError: somebody else held it all that time.
-      StorageFailedError: the file cannot be created.
+      LockedError: Timed out waiting for the lock.
+      StorageFailedError: The file cannot be created.
     """
     with disk_errors("lock", path):
         descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
@@ -59,8 +58,8 @@ def held(path: Path, *, patience: float = _PATIENCE) -> Iterator[None]:
                 if time.monotonic() >= deadline:
                     raise LockedError(
                         f"cannot lock {path}",
-                        why=f"another process has held it for {patience:g} s",
-                        remedy="see which with `fuser` on that file, and end it if it hangs",
+                        why=f"timed out after {patience:g} s: another process holds the lock",
+                        remedy="find the process with `fuser` on that file, and kill it if it hangs",
                     ) from None
                 # Polled, since a blocking flock has no deadline and cannot be interrupted.
                 time.sleep(0.01)
@@ -79,7 +78,7 @@ def disk_errors(verb: str, path: Path) -> Iterator[None]:
 
 
 def read_file(path: Path) -> bytes | None:
-    """The content of *path*; None if there is no such file."""
+    """Read a file, or return None if it does not exist."""
     with disk_errors("read", path), contextlib.suppress(FileNotFoundError):
         return path.read_bytes()
     return None
@@ -92,17 +91,17 @@ def write_file(path: Path, data: bytes, mode: int = 0o600) -> None:
 
 
 def read_document(path: Path, *versions: int) -> dict[str, Any] | None:
-    """The body of a JSON file with a checksum; None if there is no such file.
+    """Read a checksummed JSON file, or return None if it does not exist.
 
     Raises:
-      ValueError: the file is damaged, or *versions* are given and it has another one.
+      ValueError: The file is corrupt, or its version is not in *versions* (if given).
     """
     data = read_file(path)
     if data is None:
         return None
     body = documents.decode(data)
     if versions and body.get("version") not in versions:
-        raise ValueError(f"its version is not {' or '.join(map(str, versions))}")
+        raise ValueError(f"unsupported format version, expected {' or '.join(map(str, versions))}")
     return body
 
 
@@ -111,10 +110,10 @@ def write_document(path: Path, body: dict[str, Any]) -> None:
 
 
 def read_record(kind: type[R], entry: Any, **given: Any) -> R:
-    """A record from the JSON object *entry*, which must have every field that is not *given*.
+    """Build a record from the JSON object *entry* and the *given* fields.
 
     Raises:
-      ValueError: a field is missing or wrong.
+      ValueError: A field is missing or invalid.
     """
     try:
         for name, annotation in kind.__annotations__.items():
@@ -123,7 +122,7 @@ def read_record(kind: type[R], entry: Any, **given: Any) -> R:
                 value = entry[name]
                 given[name] = None if optional and value is None else _CONVERTERS[plain](value)
     except (KeyError, TypeError, ValueError) as exc:
-        raise ValueError("a field is missing or wrong") from exc
+        raise ValueError("a field is missing or invalid") from exc
     return kind(**given)
 
 

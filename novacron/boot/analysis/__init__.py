@@ -1,6 +1,6 @@
-"""Answers to "why did this boot take that long?", from reports of boots that are over.
+"""Boot time analysis from stored boot reports, modelled on ``systemd-analyze``.
 
-Nothing here is imported by a boot; ``--analyze`` and the API's report page use it.
+Used by ``--analyze`` and the API's report page; never imported during a boot.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ from novacron.boot.report import Report, ReportError
 from novacron.boot.report_store import ReportStore
 
 main_choices: Final = ("blame", "critical-path", "plot", "json", "diff")
-"""What ``--analyze`` takes."""
+"""The values of ``--analyze``."""
 
 
 def render(kind: str, *reports: Report, as_json: bool = False) -> str:
-    """One analysis as text (``plot``: an SVG document), or as JSON where it has such a form.
+    """Render a boot analysis as text, as SVG for ``plot``, or as JSON where supported.
 
     *reports*: one, or for ``diff`` two, the earlier first.
     """
@@ -42,10 +42,10 @@ def run(
     output_path: str | None = None,
     as_json: bool = False,
 ) -> int:
-    """``--analyze`` *kind*: print (or write to *output_path*) and return the exit code.
+    """Run ``--analyze`` *kind*, print or save the result, and return the exit code.
 
-    *selectors* as :meth:`ReportStore.find` takes them; none means the newest boot, for ``diff``
-    the newest against the one before it, and one for ``diff`` that one against the newest.
+    *selectors* are as for :meth:`ReportStore.find` and default to the latest boot. ``diff``
+    compares the last two boots by default, or a single given boot with the latest.
     """
     wanted = list(selectors)
     if kind == "diff":
@@ -61,10 +61,10 @@ def run(
     except ReportError as exc:
         return _complain(str(exc), 1)
     if kind == "diff" and reports[0].boot_id == reports[1].boot_id:
-        return _complain("--analyze diff takes two boots, and these are the same one", 2)
+        return _complain("--analyze diff needs two different boots", 2)
     result = render(kind, *reports, as_json=as_json).rstrip("\n") + "\n"
     if output_path is None and kind == "plot" and sys.stdout.isatty():
-        # SVG source on a terminal helps nobody.
+        # Do not dump SVG source to a terminal.
         output_path = f"boot-{reports[0].boot_id[:8]}.svg"
     if output_path is None or output_path == "-":
         sys.stdout.write(result)

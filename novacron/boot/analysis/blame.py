@@ -1,7 +1,7 @@
-"""Which component took how long, and whether it waited, worked or slept between attempts.
+"""``--analyze blame``: each component's startup time, split into wait, work and retry sleep.
 
-For each component: wait + work + sleep + fallback = its end - the start of its phase. Sums over
-components mean nothing in a parallel boot; ``critical_path`` says what the boot's length was.
+For each component, wait + work + sleep + fallback = its end - the start of its phase. Components
+start in parallel, so their times do not add up; ``critical_path`` explains the total.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from novacron.boot.report import ComponentRecord, Report, finished
 
 
 class Blame:
-    """Seconds of one component's start, by what they went into."""
+    """One component's startup time in seconds, broken down by activity."""
 
     __slots__ = ("attempts", "fallback", "name", "phase", "sleep", "state", "wait", "work")
 
@@ -27,7 +27,7 @@ class Blame:
         self.state: Final = record["state"]
         self.attempts: Final = len(attempts)
         self.wait: Final = first - (first if began is None else began)
-        """From the start of the phase to the first attempt: dependencies, slots, the loop."""
+        """From the start of the phase to the first attempt: dependencies, slots, the event loop."""
         self.work: Final = sum(
             end - attempt["start"] for end, attempt in zip(ended, attempts, strict=True)
         )
@@ -64,7 +64,7 @@ class Blame:
 
 
 def blame(report: Report) -> list[Blame]:
-    """Every component that was entered, the most expensive first."""
+    """Return the startup time of each component that was started, slowest first."""
     entered = [Blame(record) for record in report.components if record["attempts"]]
     return sorted(entered, key=lambda entry: (-entry.own, entry.name))
 
@@ -96,14 +96,14 @@ def as_text(report: Report) -> str:
         header = ("own", "work", "retry sleep", "waited", "phase", "component", "")
         lines.append(table(header, rows, (">", ">", ">", ">", "<", "<", "<")))
     else:
-        lines.append("no component was entered")
+        lines.append("no component was started")
     skipped = sorted(record["name"] for record in report.components if not record["attempts"])
     if skipped:
-        lines += ["", f"never entered: {', '.join(skipped)}"]
+        lines += [f"never started: {', '.join(skipped)}", f"never entered: {', '.join(skipped)}"]
     lines += [
         "",
-        "own = work + retry sleep + start of the fallback; waited: from the start of the phase.",
-        "Components start side by side, so their times do not add up: see critical-path.",
+        "own = work + retry sleep + fallback startup; waited = time from the start of the phase.",
+        "Components start in parallel, so their times do not add up; see critical-path.",
     ]
     return "\n".join(lines)
 

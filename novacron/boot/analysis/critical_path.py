@@ -1,9 +1,9 @@
-"""``--analyze critical-path``: the steps that made up a boot's length, and the shortest it could be.
+"""``--analyze critical-path``: the critical chain of a boot, and its minimum duration.
 
-The path is read off the recorded times, from the end backwards: in each phase the component that
-finished last, before it the dependency that finished last, and so on to the start of the phase.
-Together with the prelude and the gaps between phases the steps tile the whole boot: their sum is
-its length, and what nothing in the report explains is a step of its own, ``unexplained``.
+The chain is traced backwards through the recorded times: in each phase, the component that finished
+last, then its last dependency to finish, and so on. With the prelude and the gaps between phases,
+the steps sum to the whole boot; time that the report does not account for is an ``unexplained``
+step.
 """
 
 from __future__ import annotations
@@ -15,14 +15,16 @@ from novacron.boot.report import ComponentRecord, PhaseRecord, Report, finished
 from novacron.record import Record
 
 _TOLERANCE: Final = 0.001
-"""A start this soon after a dependency's end was caused by it: the loop needs time to turn."""
+"""A start this soon after a dependency finished is attributed to it (event loop latency)."""
 
 _SHOWN: Final = 0.0005
 
 
 class Step(Record):
-    """One stretch of the path. *kind*: ``prelude``, ``wait``, ``component``, ``barrier`` (between
-    two phases: checkpoint and hand-over) or ``unexplained``."""
+    """One segment of the critical path.
+
+    *kind* is ``prelude``, ``wait``, ``component``, ``barrier`` (between phases) or ``unexplained``.
+    """
 
     kind: str
     name: str
@@ -41,7 +43,7 @@ class Step(Record):
 
 
 def steps(report: Report) -> list[Step]:
-    """The path from process start to READY (or to the failure), without holes or overlaps."""
+    """Return the critical path from process start to READY or failure, as contiguous steps."""
     path: list[Step] = []
 
     def reached() -> float:
@@ -72,12 +74,12 @@ def steps(report: Report) -> list[Step]:
 
 
 def names(report: Report) -> list[str]:
-    """The components on the path, in order."""
+    """Return the names of the components on the critical path, in order."""
     return [step.name for step in steps(report) if step.kind == "component"]
 
 
 def limit(report: Report) -> float:
-    """Seconds that the graph's longest chain of component times needs, phase after phase."""
+    """Return the minimum boot time: the longest dependency chain of each phase, summed."""
     total = 0.0
     for phase in report.phases:
         members = {
@@ -86,8 +88,7 @@ def limit(report: Report) -> float:
             if record["phase"] == phase["name"] and finished(record) is not None
         }
         ends: dict[str, float] = {}
-        # The order of the starts is a topological
-        # order, because a dependency has finished before its dependent starts.
+        # Start order is topological: a dependency finishes before its dependents start.
         for record in sorted(members.values(), key=lambda record: record["started"] or 0.0):
             dependencies = [ends.get(name, 0.0) for name in _dependencies(record)]
             ends[record["name"]] = max(dependencies, default=0.0) + _taken(record)
@@ -96,8 +97,10 @@ def limit(report: Report) -> float:
 
 
 def efficiency(report: Report) -> float | None:
-    """:func:`limit` divided by what the phases really took, first to last start's end; 1.0 is the
-    best any schedule can do. None before a component has finished."""
+    """Return the boot's parallel efficiency: :func:`lower_bound_seconds` over the actual time.
+
+    1.0 is optimal. None if no component has finished.
+    """
     actual = 0.0
     for phase in report.phases:
         ends = [
@@ -126,7 +129,7 @@ def as_json(report: Report) -> dict[str, Any]:
 def as_text(report: Report) -> str:
     path = steps(report)
     total = sum(step.seconds for step in path)
-    # Hundredths of a millisecond between two components are the loop turning: true, and noise.
+    # Hide tiny waits between components, which are just event loop latency.
     small = [step for step in path if step.kind in ("wait", "barrier") and step.seconds < _SHOWN]
     rows = [
         (
@@ -148,7 +151,7 @@ def as_text(report: Report) -> str:
     if small:
         lines.append(
             f"and {len(small)} waits under {duration(_SHOWN)}, "
-            f"{duration(sum(step.seconds for step in small))} in all"
+            f"{duration(sum(step.seconds for step in small))} in total"
         )
     found = efficiency(report)
     lines += [
@@ -189,7 +192,7 @@ def _checkpoints(report: Report, start: float, end: float) -> str:
 
 
 def _chain(report: Report, phase: PhaseRecord) -> list[tuple[ComponentRecord, str]]:
-    """The components of *phase* that determined its end, in order, each with why then."""
+    """Return the critical chain of *phase*: its components in order, each with its start cause."""
     members = {
         record["name"]: record
         for record in report.components
@@ -217,13 +220,13 @@ def _chain(report: Report, phase: PhaseRecord) -> list[tuple[ComponentRecord, st
 def _before(
     report: Report, record: ComponentRecord, members: dict[str, ComponentRecord]
 ) -> tuple[ComponentRecord | None, str]:
-    """The component whose end let *record* start, and the reason."""
+    """Return the component whose completion let *record* start, and the reason."""
     started = record["started"] or 0.0
     dependency = _latest([members[name] for name in _dependencies(record) if name in members])
     ready = finished(dependency) if dependency is not None else record["phase_started"]
     ready = started if ready is None else ready
-    # Under a schedule that holds components back, the one that made room is the cause. A plain
-    # dataflow boot starts everything at once, where such a coincidence of times means nothing.
+    # If the schedule holds components back, the one that freed a slot is the cause. An unlimited
+    # dataflow boot starts everything at once, so matching times are a coincidence.
     schedule, at_once = report.data["schedule"], report.data["max_concurrency"]
     held_back = schedule != "dataflow" or (at_once is not None and len(members) > at_once)
     if held_back and started - ready > _TOLERANCE:

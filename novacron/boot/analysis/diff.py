@@ -1,4 +1,4 @@
-"""``--analyze diff``: the parts of a boot that became slower, came, went, or ended differently."""
+"""``--analyze diff``: timing and state changes between two boots."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ from novacron.record import Record
 
 SLOWER_BY_SHARE: Final = 0.20
 SLOWER_BY_SECONDS: Final = 0.020
-"""Both must hold before a difference is flagged: a share alone flags the noise of a 1 ms component,
-an amount alone that of a 10 s one."""
+"""Both thresholds must be met: a ratio alone flags noise in a 1 ms component, and an absolute
+amount alone flags noise in a 10 s one."""
 
 
 class Change(Record):
-    """One thing compared. *before* and *after* are seconds, None where the boot lacks it."""
+    """One boot part compared. *before* and *after* are seconds, or None if that boot lacks it."""
 
     kind: str
     name: str
@@ -58,7 +58,7 @@ class Change(Record):
 
 
 def changes(before: Report, after: Report) -> list[Change]:
-    """Everything both boots can be compared in: the whole, prelude, phases, components."""
+    """Compare two boots by total time, prelude steps, phases and components."""
     found: list[Change] = []
     for (kind, old), new in zip(_parts(before).items(), _parts(after).values(), strict=True):
         compared = []
@@ -73,7 +73,7 @@ def changes(before: Report, after: Report) -> list[Change]:
 
 
 def _parts(report: Report) -> dict[str, dict[str, tuple[float | None, str]]]:
-    """Seconds and state of each part of a boot, by kind and name."""
+    """Return the duration in seconds and state of each part of a boot, by kind and name."""
     own = {entry.name: entry.own for entry in blame(report)}
     return {
         "boot": {"total": (report.seconds, _ended(report))},
@@ -119,14 +119,13 @@ def as_text(before: Report, after: Report) -> str:
     quiet = len(compared) - len(shown)
     lines += [
         "",
-        f"{quiet} component{'s' if quiet != 1 else ''} not shown: the same within "
-        f"{SLOWER_BY_SHARE:.0%} or {duration(SLOWER_BY_SECONDS)}.",
+        f"{quiet} component{'s' if quiet != 1 else ''} not shown: unchanged within {SLOWER_BY_SHARE:.0%} or {duration(SLOWER_BY_SECONDS)}.",
     ]
     return "\n".join(lines)
 
 
 def _exceeds(reference: float, value: float) -> bool:
-    # Rounded to the microsecond the reports are written in, so that "20 ms" is 20 ms.
+    # Round to the reports' microsecond precision, so that the threshold is exact.
     delta = round(value - reference, 6)
     return delta >= SLOWER_BY_SECONDS and delta >= round(SLOWER_BY_SHARE * reference, 6)
 
@@ -138,7 +137,7 @@ def _ended(report: Report) -> str:
 
 
 def _ended_as(component: ComponentRecord) -> str:
-    """How a component's *start* ended: the reports may be of boots since stopped."""
+    """Return the outcome of a component's startup, even if it has since stopped."""
     if component["state"] not in ("stopping", "stopped"):
         return component["state"]
     if component["ready"] is None:

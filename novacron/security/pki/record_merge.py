@@ -1,7 +1,7 @@
-"""Merging the records of several holders of the CA key into this node's files.
+"""Merging the records of other CA key holders into this node's files.
 
-Each holder works on its own files, so that the commands work without a running node or a quorum. A
-record only moves forward (used, revoked), so holders agree in whatever order they hear of changes.
+Each holder uses its own files, so commands work without a running node or a quorum. Records are
+monotonic (used, revoked), so holders converge regardless of the order of updates.
 """
 
 from __future__ import annotations
@@ -44,13 +44,14 @@ def merge_certificate(known: Issued | None, other: Issued) -> Issued:
 
 
 def merge_ledger(issuer: Issuer, others: Iterable[Issued]) -> list[Issued]:
-    """Add *others* and this node's own certificate to the ledger; returns its entries. Blocks."""
+    """Merge *others* and this node's certificate into the ledger; return its entries. Blocks."""
     now = issuer.now()
     with issuer.ledger.changing() as before:
         merged = {entry.serial: entry for entry in before}
         for entry in others:
             merged[entry.serial] = merge_certificate(merged.get(entry.serial), entry)
-        # The first node issues its own outside the ledger, and the others must be able to revoke it.
+        # The first node issues its own certificate outside the ledger; others must be able to
+        # revoke it.
         own = issuer.own_entry()
         merged.setdefault(own.serial, own)
         entries = sorted(worth_keeping(merged.values(), now), key=lambda entry: entry.issued)
@@ -61,12 +62,15 @@ def merge_ledger(issuer: Issuer, others: Iterable[Issued]) -> list[Issued]:
 
 
 def _revoke_late_renewals(entries: Sequence[Issued], now: float) -> list[Issued]:
-    """One holder may renew a node's certificate while another revokes the node. Only a join brings a
-    revoked node back."""
+    """Revoke certificates that were renewed while another holder was revoking their node.
+
+    Only a new join restores a revoked node.
+    """
     revocations = {entry.node_id: entry for entry in entries if entry.node_revoked}
     for entry in entries:
         last = revocations.get(entry.node_id)
-        # The revocation has marked all that was valid then. So this join came later, whatever the clocks say.
+        # The revocation marked everything valid at the time, so this join is later, regardless of
+        # clocks.
         rejoined = entry.token is not None and not entry.node_revoked
         if last is not None and rejoined and entry.not_after > (last.revoked or now):
             del revocations[entry.node_id]

@@ -1,8 +1,7 @@
-"""Certificate requests (PKCS #10, RFC 2986): what a node asks its authority for, and what the
-authority makes of it.
+"""Creating and validating certificate signing requests (CSRs; PKCS #10, RFC 2986).
 
-Of a request only the proof of possession, the node's name, and host names count. Everything else in
-it is the asker's wish: the certificate's other content is the authority's (RFC 2986 says as much).
+Only the proof of possession, the node id and the host names are taken from a CSR. The CA decides
+the rest of the certificate.
 """
 
 from __future__ import annotations
@@ -30,16 +29,15 @@ from novacron.security.pki.inspection import (
 from novacron.security.pki.names import MOST_NAMES
 
 MOST_BYTES = 16 * 1024
-"""A request with sixteen names has 1 KiB."""
+"""A CSR with sixteen names is about 1 KiB."""
 _HOST = re.compile(
     r"(?=.{1,253}$)(?:[a-z0-9_](?:[a-z0-9_-]{0,61}[a-z0-9])?\.)*[a-z0-9_](?:[a-z0-9_-]{0,61}[a-z0-9])?"
 )
-"""RFC 1123 with underscores, which host names in the wild have; no wildcard, which is no name of a
-node."""
+"""An RFC 1123 host name, plus underscores, which occur in practice. No wildcards."""
 
 
 class Request(Record):
-    """A request that has passed :func:`check_request`."""
+    """A CSR validated by :func:`check_csr`."""
 
     node_id: str
     names: tuple[str, ...]
@@ -50,7 +48,7 @@ class Request(Record):
 def make_request(
     key: CertificateIssuerPrivateKeyTypes, node_id: str, names: Sequence[str]
 ) -> bytes:
-    """A request for *key* as PEM; the key itself is not in it."""
+    """Create a PEM CSR for a node, signed with *key*."""
     return (
         x509.CertificateSigningRequestBuilder()
         .subject_name(node_subject(node_id))
@@ -61,34 +59,34 @@ def make_request(
 
 
 def check_request(data: bytes) -> Request:
-    """Parse and check the request in the PEM text *data*.
+    """Parse and validate a PEM CSR.
 
-    Keys are ECDSA on P-256 or P-384, which every TLS library takes; Ed25519 and RSA would only add
-    algorithms that a cluster then has to rely on as well.
+    Only ECDSA P-256 and P-384 keys are accepted. Every TLS library supports them, and Ed25519 or
+    RSA would only add algorithms that the cluster depends on.
 
     Raises:
-      RequestRefusedError: it is damaged, its signature is not its key's, or it asks for more than
-        one node's name and up to sixteen hosts'.
+      RequestRefusedError: The CSR is malformed or badly signed, or does not name exactly one node
+        and at most sixteen hosts.
     """
     if len(data) > MOST_BYTES:
-        raise refused(f"it is larger than {MOST_BYTES} bytes")
+        raise refused(f"the CSR is larger than {MOST_BYTES} bytes")
     try:
         request = x509.load_pem_x509_csr(data)
         key = request.public_key()
         signed = request.is_signature_valid
     except FAULTS as exc:
-        raise refused("it is no PEM certificate request") from exc
+        raise refused("not a valid PEM CSR") from exc
     if not isinstance(key, ec.EllipticCurvePublicKey) or key.curve.name not in (
         "secp256r1",
         "secp384r1",
     ):
-        raise refused("its key is not ECDSA on the curve P-256 or P-384")
+        raise refused("the key must be ECDSA P-256 or P-384")
     if not signed:
-        raise refused("it is not signed by the key it is for")
+        raise refused("the CSR signature does not match its public key")
     try:
         alternatives = request.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     except FAULTS as exc:
-        raise refused("it names nobody") from exc
+        raise refused("the CSR has no subject alternative names") from exc
     uris: list[str] = []
     names: list[str] = []
     for name in alternatives:
@@ -97,26 +95,26 @@ def check_request(data: bytes) -> Request:
         elif isinstance(name, x509.IPAddress) and isinstance(
             name.value, ipaddress.IPv4Address | ipaddress.IPv6Address
         ):
-            # As IPv4 also where it is written as IPv6: one address has one name here.
+            # Normalize IPv4-mapped addresses, so that each address has one spelling.
             mapped = getattr(name.value, "ipv4_mapped", None)
             names.append(str(mapped or name.value))
         elif isinstance(name, x509.DNSName):
             host = name.value.lower()
             if _is_address(host):
-                # It would become an address in the certificate, and one in another spelling is not
-                # recognised as another node's.
-                raise refused(f"{host[:80]!r} is an address, and asked for as a host's name")
+                # It would become an IP SAN, and a different spelling would evade the check against
+                # other nodes' names.
+                raise refused(f"{host[:80]!r} is an IP address, but was requested as a DNS name")
             names.append(host)
         else:
-            raise refused("it asks for a name that is neither a host's nor a node's")
+            raise refused("unsupported type of subject alternative name")
     node_id = uris[0].removeprefix(NODE_URI) if len(uris) == 1 else ""
     if not uris or uris[0] == node_id or UUID.fullmatch(node_id) is None:
-        raise refused(f"it has not exactly one name {NODE_URI}<UUID>")
+        raise refused(f"the CSR must have exactly one URI SAN {NODE_URI}<UUID>")
     if len(names) > MOST_NAMES:
-        raise refused(f"it asks for {len(names)} host names, and {MOST_NAMES} are the most")
+        raise refused(f"the CSR has {len(names)} host names, but the limit is {MOST_NAMES}")
     for name in names:
         if not _is_address(name) and _HOST.fullmatch(name) is None:
-            raise refused(f"{name[:80]!r} is no host's name, nor an address")
+            raise refused(f"invalid host name or IP address {name[:80]!r}")
     return Request(node_id, tuple(dict.fromkeys(names)), key, key_hash(key))
 
 
@@ -129,4 +127,4 @@ def _is_address(name: str) -> bool:
 
 
 def refused(why: str) -> RequestRefusedError:
-    return RequestRefusedError("the certificate request is refused", why=why)
+    return RequestRefusedError("CSR rejected", why=why)

@@ -1,11 +1,9 @@
-"""The list of revoked certificates: ``pki/crl.pem``, a CRL of X.509 (RFC 5280).
+"""The certificate revocation list (CRL, RFC 5280): ``pki/crl.pem``.
 
-It is signed by the authority, so that it does not matter which node one has it from. Its number only
-grows: an older list never takes the place of a newer one. Two voters may each sign a list before they
-hear of the other's, so entries that a newer list lacks stay in force, in ``pki/crl-earlier.json``.
- ``pki/crl.json`` is what was found in it
-when its signature was checked, for boots that import no X.509; like ``verified.json`` it
-protects from nothing that could not be done to the key beside it.
+The CA signs it, so any node may relay it. The CRL number only increases. Two voters may sign CRLs
+concurrently, so entries missing from a newer CRL stay in force in ``pki/crl-earlier.json``.
+``pki/crl.json`` caches the verified content so that boots need not import X.509; like
+``verified.json``, it needs no more protection than the key beside it.
 """
 
 from __future__ import annotations
@@ -36,11 +34,11 @@ if TYPE_CHECKING:
 
 MOST_ENTRIES: Final = 8192
 MOST_BYTES: Final = 480 * 1024
-"""The largest list in DER, at about 40 bytes an entry: it fits one message between peers."""
+"""In DER, at about 40 bytes per entry. Fits in one peer message."""
 
 _NUMBER = Gauge(
     "novacron_revocation_list_number",
-    "Number of the revocation list this node goes by; 0 for none.",
+    "CRL number in use on this node; 0 if there is no CRL.",
 )
 _ENTRIES = Gauge("novacron_revoked_certificates", "Certificates on the revocation list.")
 
@@ -49,7 +47,7 @@ class Revoked(Record):
     at: float
     """Seconds since the epoch."""
     reason: str
-    """As RFC 5280 names it: ``keyCompromise``, ``superseded``, …; empty where none is given."""
+    """The RFC 5280 reason, such as ``keyCompromise``; empty if unspecified."""
 
     def __str__(self) -> str:
         reason = f" ({self.reason})" if self.reason else ""
@@ -57,7 +55,7 @@ class Revoked(Record):
 
 
 class RevocationList(Record):
-    """A list that was checked. The empty one has number 0."""
+    """A verified CRL. The empty one has number 0."""
 
     number: int
     entries: Mapping[str, Revoked]
@@ -69,10 +67,10 @@ NONE: Final = RevocationList(0, {}, b"")
 
 
 def check_list(data: bytes, roots: Sequence[x509.Certificate]) -> RevocationList:
-    """The list in the PEM text *data*.
+    """Parse a PEM CRL and verify its signature against *roots*.
 
     Raises:
-      RevocationListError: it is damaged, none of *roots* has signed it, or it is too large.
+      RevocationListError: The CRL is corrupt, untrusted or too large.
     """
     from cryptography import x509
     from cryptography.hazmat.primitives.serialization import Encoding
@@ -80,20 +78,20 @@ def check_list(data: bytes, roots: Sequence[x509.Certificate]) -> RevocationList
     from novacron.security.pki.inspection import FAULTS
 
     if len(data) > 2 * MOST_BYTES:
-        raise _refused("it is too large")
+        raise _refused("the CRL is too large")
     try:
         found = x509.load_pem_x509_crl(data)
         der = found.public_bytes(Encoding.DER)
         number = found.extensions.get_extension_for_class(x509.CRLNumber).value.crl_number
         issuer = found.issuer
     except x509.ExtensionNotFound as exc:
-        raise _refused("it has no number") from exc
+        raise _refused("the CRL Number extension is missing") from exc
     except FAULTS as exc:
-        raise _refused("it is no PEM revocation list") from exc
+        raise _refused("not a valid PEM CRL") from exc
     if len(der) > MOST_BYTES or len(found) > MOST_ENTRIES:
-        raise _refused(f"it has more than {MOST_ENTRIES} entries")
+        raise _refused(f"the CRL has more than {MOST_ENTRIES} entries")
     if not 0 < number < 2**63:
-        raise _refused("its number is not positive")
+        raise _refused("the CRL number is out of range")
     for root in roots:
         if root.subject != issuer:
             continue
@@ -103,11 +101,11 @@ def check_list(data: bytes, roots: Sequence[x509.Certificate]) -> RevocationList
         except FAULTS:
             continue
     else:
-        raise _refused("it was not signed by the certificate authority this node trusts")
+        raise _refused("the CRL is not signed by a trusted CA")
     try:
         entries = {f"{each.serial_number:x}": _entry(each) for each in found}
     except FAULTS as exc:
-        raise _refused("an entry is damaged") from exc
+        raise _refused("a CRL entry is corrupt") from exc
     return RevocationList(number, entries, data)
 
 
@@ -124,11 +122,7 @@ def _entry(found: x509.RevokedCertificate) -> Revoked:
 def list_builder(
     listed: Mapping[str, Revoked], number: int, authority: x509.Certificate, now: float
 ) -> x509.CertificateRevocationListBuilder:
-    """The list with that *number*, to be signed by *authority*.
-
-    Raises:
-      RevocationListError: it would be too long.
-    """
+    """Build an unsigned CRL for the CA *authority*. Raises RevocationListError if it is full."""
     from datetime import UTC, datetime
 
     from cryptography import x509
@@ -136,15 +130,15 @@ def list_builder(
     if len(listed) > MOST_ENTRIES:
         raise RevocationListError(
             "cannot revoke more certificates",
-            why=f"the list has {MOST_ENTRIES} that have not expired yet",
-            remedy="issue for a shorter time, so that fewer have to be listed",
+            why=f"the CRL already has {MOST_ENTRIES} unexpired certificates",
+            remedy="shorten the certificate lifetime, so that entries expire sooner",
             key="security.certificate_days",
         )
     builder = (
         x509.CertificateRevocationListBuilder()
         .last_update(datetime.fromtimestamp(int(now), UTC))
-        # RFC 5280 demands a time by which the next one is there. Here the number decides, which
-        # two nodes compare whenever they meet; a list is never too old to be believed.
+        # RFC 5280 requires nextUpdate, but here a CRL never goes stale: peers compare CRL numbers
+        # whenever they connect.
         .next_update(authority.not_valid_after_utc)
         .add_extension(x509.CRLNumber(number), critical=False)
         .add_extension(
@@ -167,8 +161,7 @@ def list_builder(
 
 
 class Revocations:
-    """The list in use. Methods that end in ``_blocking`` belong in a worker thread; the rest
-    look at what those have found, at any time and from any thread."""
+    """The current CRL. Run ``*_blocking`` methods in a worker thread; the rest are thread-safe."""
 
     def __init__(self, directory: DataDirectory) -> None:
         self.path = directory.pki / "crl.pem"
@@ -184,25 +177,25 @@ class Revocations:
         self._earlier: dict[str, Revoked] = {}
 
     def find(self, serial: str) -> Revoked | None:
-        """When and why the certificate with the *serial* (hexadecimal) was revoked."""
+        """Return the revocation of the certificate with the hex *serial*, or None."""
         return self.current.entries.get(serial) or self._earlier.get(serial)
 
     @property
     def changed_on_disk(self) -> bool:
-        """Whether somebody replaced the file since it was read. Costs a ``stat``."""
+        """Whether the CRL file changed since it was read. Costs a ``stat``."""
         return documents.stamp(self.path) != self._stamp
 
     def open_blocking(
         self, authorities: Sequence[str], roots: Callable[[], Sequence[x509.Certificate]]
     ) -> list[str]:
-        """Read what is there; returns warnings for the operator.
+        """Load the CRL from disk, and return warnings for the operator.
 
         Args:
-          authorities: Hashes of the keys of the trusted roots.
-          roots: Loads them, where a signature has to be checked.
+          authorities: The key hashes of the trusted CAs.
+          roots: Loads the CA certificates when a signature must be verified.
 
         Raises:
-          StorageFailedError: the disk refuses.
+          StorageFailedError: A disk error occurred.
         """
         self._authorities, self._roots = tuple(authorities), roots
         self._use(NONE, None)
@@ -212,34 +205,35 @@ class Revocations:
         except RevocationListError as exc:
             where = self._directory.quarantine(self.path)
             return [
-                f"The list of revoked certificates could not be used ({exc.why}) and lies in "
-                f"{where} now. Until a peer has sent the present one, revoked certificates pass."
+                f"The CRL was unusable ({exc.why}) and has been moved to {where}. Revoked certificates are accepted until a peer sends the current CRL."
             ]
         return []
 
     def rely_on(self, authorities: Sequence[str]) -> None:
-        """Other roots are trusted from now on, which the *roots* of :meth:`open_blocking` loads. What
-        is in use stays so; the list on disk is checked once more at the next start, unless
-        :meth:`remember_blocking` is called."""
+        """Set the key hashes of the trusted CAs, without changing the current CRL.
+
+        The CRL on disk is verified again at the next start, unless :meth:`save_cache_blocking` is
+        called.
+        """
         self._authorities = tuple(authorities)
 
     def remember_blocking(self) -> None:
-        """Keep what was found in the present list, for the next boot.
+        """Verify the current CRL again and cache the result for the next boot.
 
         Raises:
-          RevocationListError: none of the present roots has signed it.
-          StorageFailedError: the disk refuses.
+          RevocationListError: No trusted CA has signed it.
+          StorageFailedError: The cache cannot be written.
         """
         with self._mutex:
             if self.current is not NONE:
                 self._record(check_list(self.current.pem, self._roots()))
 
     def refresh_blocking(self) -> bool:
-        """Take over what somebody else wrote; returns whether it is a newer list.
+        """Reload the CRL file if it changed; return whether it holds a newer CRL.
 
         Raises:
-          RevocationListError: it is not to be believed; what was read before stays in use.
-          StorageFailedError: it cannot be read.
+          RevocationListError: The file is invalid; the previous CRL stays in use.
+          StorageFailedError: The file cannot be read.
         """
         with self._mutex:
             stamp = documents.stamp(self.path)
@@ -247,7 +241,7 @@ class Revocations:
                 return False
             data = read_file(self.path)
             if not data:
-                # Removed while the node runs: what it knows it goes on knowing.
+                # Deleted at run time: continue to use the loaded CRL.
                 self._stamp = stamp
                 return False
             found = self._recorded(data)
@@ -255,7 +249,7 @@ class Revocations:
                 try:
                     found = check_list(data, self._roots())
                 except BaseException:
-                    # A bad list is not read again; a good one that cannot be recorded is.
+                    # Do not reread an invalid CRL; a valid one that cannot be cached is retried.
                     self._stamp = stamp
                     raise
                 self._record(found)
@@ -266,12 +260,11 @@ class Revocations:
             return newer
 
     def offer_blocking(self, data: bytes) -> bool:
-        """Take the list in the PEM text *data* into use, durably, if it is newer than the present
-        one; returns whether it was.
+        """Verify a PEM CRL and durably install it if newer; return whether it was installed.
 
         Raises:
-          RevocationListError: it is not to be believed.
-          StorageFailedError: it cannot be kept; it is not in use.
+          RevocationListError: The CRL is invalid.
+          StorageFailedError: The CRL cannot be saved, and is not used.
         """
         found = check_list(data, self._roots())
         with held(self._lock_path):
@@ -286,7 +279,7 @@ class Revocations:
                 return True
 
     def _read_earlier(self) -> None:
-        # If it is damaged, the voters' merged list has its entries too, or soon will.
+        # Ignore corruption: the voters' merged CRL has these entries too, or soon will.
         with contextlib.suppress(ValueError, KeyError, TypeError, AttributeError):
             stored = (read_document(self._earlier_path, 1) or {"entries": {}})["entries"]
             self._earlier = {
@@ -308,7 +301,7 @@ class Revocations:
         _NUMBER.set(found.number)
         _ENTRIES.set(len(found.entries))
 
-    # --- What was found in it -------------------------------------------------------------------
+    # --- Verification cache ---------------------------------------------------------------------
 
     def _digest(self, data: bytes) -> str:
         return hashlib.sha256(data + ",".join(self._authorities).encode()).hexdigest()
@@ -324,7 +317,7 @@ class Revocations:
             }
             return RevocationList(int(body["number"]), entries, data)
         except (OSError, ValueError, KeyError, TypeError, AttributeError):
-            # Lost or damaged: found out once more.
+            # Missing or corrupt: verify again.
             return None
 
     def _record(self, found: RevocationList) -> None:
@@ -339,4 +332,4 @@ class Revocations:
 
 
 def _refused(why: str) -> RevocationListError:
-    return RevocationListError("refusing a list of revoked certificates", why=why)
+    return RevocationListError("CRL rejected", why=why)

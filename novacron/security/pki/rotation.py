@@ -1,19 +1,17 @@
-"""Replacing the authority's key, on a node that holds it, step by step.
+"""CA key rotation, step by step, on a node that holds the key.
 
-Where a rotation stands is what the bundle in ``pki/ca.pem`` says (:mod:`novacron.security.pki.trust_bundle`),
-and which keys lie beside it; there is no second journal that could say something else. Each step is
-one replacement of that file, with what it needs written before and what it leaves removed after.
-Cut short anywhere, the same command goes on; so does a node that boots in between, whose only
-question is which certificate comes first.
+The rotation's state is the trust bundle in ``pki/ca.pem`` (see ``trust_bundle``) plus the key files
+beside it; there is no separate journal. Each step is one replacement of that file, with its
+prerequisites written before and leftovers removed after. An interrupted command can be repeated,
+and a node that boots in between only needs to know which certificate comes first.
 
 ========  =======================  ==================================  =========================
 step      written before           the step                            removed after
 ========  =======================  ==================================  =========================
 begin     ``ca-<hash>.key``        both are trusted, the old issues
 issue                              both are trusted, the new issues
-finish    own certificate, list    the new alone is trusted            the old key, ``rotation.json``
-          of revoked ones
-abort                              the old alone is trusted            ``ca-<hash>.key``
+finish    own certificate, CRL     only the new is trusted             old key, ``rotation.json``
+abort                              only the old is trusted             ``ca-<hash>.key``
 ========  =======================  ==================================  =========================
 """
 
@@ -45,16 +43,15 @@ _NEXT = {
 
 
 class NodeState(Record):
-    """How far a node is that has a valid certificate of this cluster."""
+    """One node's progress in a CA rotation."""
 
     node_id: str
     roots: int | None
-    """Number of the list of authorities it has said to trust; None for none."""
+    """The number of the trust bundle that the node has acknowledged, or None."""
     certificate: str
-    """``new`` when it has said something with one, ``issued`` when it was given one and has not,
-    ``old``."""
+    """``new`` (confirmed in use), ``issued`` (new but unconfirmed) or ``old``."""
     valid_until: float
-    """The end of its newest certificate, in seconds since the epoch."""
+    """The expiry of its newest certificate, in seconds since the epoch."""
     lacks: str
     """Why the node is not ready for the next step; empty if it is."""
 
@@ -64,19 +61,21 @@ class NodeState(Record):
 
 class Progress(Record):
     stage: str
-    """``none``, ``beginning``, ``begun``, ``issuing`` or ``finishing``; ``beginning`` and
-    ``finishing`` mean that a command was cut short."""
+    """``none``, ``beginning``, ``begun``, ``issuing`` or ``finishing``.
+
+    ``beginning`` and ``finishing`` mean that a command was interrupted.
+    """
     number: int
     cluster: str
     old: str
-    """Hash of the authority's key."""
+    """The old CA's key hash."""
     new: str
-    """Empty before there is one."""
+    """The new CA's key hash; empty before there is one."""
     nodes: tuple[NodeState, ...]
 
     @property
     def next(self) -> str:
-        """The command that goes on."""
+        """The command for the next rotation step."""
         return _NEXT[self.stage]
 
     @property
@@ -97,8 +96,7 @@ class Progress(Record):
 
 
 class Rotation:
-    """Every method blocks, and raises NotAuthorityError where the node holds no authority and
-    StorageFailedError where the disk refuses."""
+    """The steps of a CA rotation. Methods block; they raise NotAuthorityError without a CA key."""
 
     def __init__(self, issuer: Issuer) -> None:
         self._issuer = issuer
@@ -107,7 +105,7 @@ class Rotation:
         self._now = issuer.now
         self.status = RotationStatus(issuer.directory)
 
-    # --- Where it stands ------------------------------------------------------------------------
+    # --- Progress -------------------------------------------------------------------------------
 
     def progress(self) -> Progress:
         bundle = self._bundle()
@@ -125,7 +123,7 @@ class Rotation:
         return Progress(stage, bundle.number, bundle.cluster, old, new, nodes)
 
     def _bundle(self) -> TrustBundle:
-        """The present trust bundle; before the first rotation, an empty one with the number 0."""
+        """Return the trust bundle; before the first rotation, an empty one with number 0."""
         authority = self._authority
         return authority.bundle() or TrustBundle(0, SETTLED, 0.0, authority.hashes()[0], ())
 
@@ -154,11 +152,11 @@ class Rotation:
                 certificate = "issued" if entry.authority == new else "old"
             lacks = ""
             if roots is None or roots < number:
-                lacks = "it has not said that it trusts the present list of authorities"
+                lacks = "has not acknowledged the current trust bundle"
             elif stage == ISSUING and certificate == "issued":
-                lacks = "it has not said that it uses its new certificate"
+                lacks = "has not confirmed that its new certificate is in use"
             elif stage == ISSUING and certificate == "old":
-                lacks = "it uses a certificate of the old authority"
+                lacks = "still uses a certificate from the old CA"
             if lacks or node_id != self._issuer.node_id:
                 found.append(NodeState(node_id, roots, certificate, entry.not_after, lacks))
         return tuple(found)
@@ -167,7 +165,7 @@ class Rotation:
 
     @contextmanager
     def _at(self, *stages: str, step: str) -> Iterator[Progress]:
-        """Hold off everybody else who would change ``ca.pem``, at one of *stages*."""
+        """Lock ``ca.pem``, and raise RotationError unless the rotation is at one of *stages*."""
         with held(self._authority.lock_path):
             progress = self.progress()
             if progress.stage not in stages:
@@ -179,10 +177,10 @@ class Rotation:
             yield progress
 
     def begin(self) -> Progress:
-        """Make the new key and have both authorities trusted. Again is harmless.
+        """Generate the new CA key and trust both CAs (idempotent).
 
         Raises:
-          RotationError: another stage has been reached.
+          RotationError: The rotation is at a later stage.
         """
         with self._at("none", "beginning", BEGUN, step=BEGIN) as progress:
             if progress.stage == BEGUN:
@@ -201,16 +199,16 @@ class Rotation:
         return self.progress()
 
     def issue(self) -> Progress:
-        """Have the new key issue from now on. Again is harmless.
+        """Make the new CA the issuer (idempotent).
 
         Raises:
-          RotationError: the rotation has not begun, or is over.
+          RotationError: The rotation has not begun, or has finished.
         """
         with self._at(BEGUN, ISSUING, step=ISSUE) as progress:
             if progress.stage == BEGUN:
                 authority, now = self._authority, self._now()
-                # Behind every certificate of the new authority until the last one of the old has
-                # expired: a node that was away until then has to join anew for that alone.
+                # The handover accompanies new certificates until the last old one expires; a node
+                # offline for longer must rejoin anyway.
                 ends = now + (self._settings.certificate_days + 1) * _DAY
                 key = authority.key_of(progress.new).public_key()
                 handover = authority.handover(key, now, self._settings.clock_tolerance, ends)
@@ -223,15 +221,16 @@ class Rotation:
     def finish(
         self, renew_own: Callable[[], object], *, force: bool = False
     ) -> tuple[Progress, int]:
-        """Have the new authority trusted alone, and destroy the old one's key; returns where that has
-        led, and how many join tokens of the old authority were revoked. Again is harmless.
+        """Trust only the new CA and destroy the old CA key (idempotent).
+
+        Returns the progress and the number of old join tokens revoked.
 
         Args:
-          renew_own: Has this node's own certificate issued by the new authority, if it is not.
-          force: Also where a node is not ready, which has to join anew then.
+          renew_own: Renews this node's certificate with the new CA, if needed.
+          force: Finish even if some nodes are not ready; they must then rejoin.
 
         Raises:
-          RotationError: the new authority does not issue yet, or a node is not ready; names it.
+          RotationError: The new CA is not the issuer yet, or a node is not ready.
         """
         if self.progress().stage == ISSUING:
             renew_own()
@@ -250,11 +249,7 @@ class Rotation:
         return self.progress(), voided
 
     def abort(self) -> Progress:
-        """Give the new key up, before it has issued anything. Again is harmless.
-
-        Raises:
-          RotationError: it has issued.
-        """
+        """Discard the new CA key (idempotent). Raises RotationError once it is the issuer."""
         with self._at("none", "beginning", BEGUN, step=ABORT) as progress:
             if progress.stage == BEGUN:
                 self._publish(SETTLED, roots=self._bundle().roots[:1])
@@ -265,21 +260,20 @@ class Rotation:
         return self.progress()
 
 
-BEGIN = "begin to replace the authority's key"
-ISSUE = "have the new authority issue"
-FINISH = "finish the replacement of the authority's key"
-ABORT = "give the new authority up"
+BEGIN = "begin the CA rotation"
+ISSUE = "switch issuance to the new CA"
+FINISH = "finish the CA rotation"
+ABORT = "abort the CA rotation"
 _SAID = {
-    "none": "no replacement is going on",
-    "beginning": "the command that began was cut short",
-    BEGUN: "the old authority still issues",
-    ISSUING: "the new authority issues already, and nodes live by its certificates",
-    "finishing": "the old authority is trusted no more; the command that saw to that was cut short "
-    "before the old key was destroyed",
+    "none": "no CA rotation is in progress",
+    "beginning": "the begin command was interrupted",
+    BEGUN: "the old CA is still the issuer",
+    ISSUING: "the new CA is already the issuer, and nodes depend on its certificates",
+    "finishing": "the old CA is no longer trusted, but the finish command was interrupted before the old key was destroyed",
 }
 _REMEDIES = {
-    (ABORT, ISSUING): "finish with `novacron pki rotate finish`, and begin again for another key",
-    (FINISH, "none"): "nothing is left to do; `novacron pki show` names the present authority",
+    (ABORT, ISSUING): "run `novacron pki rotate finish`, then begin a new rotation",
+    (FINISH, "none"): "no action is needed; `novacron pki show` shows the current CA",
     (BEGIN, ISSUING): "see `novacron pki rotate status`, then run `novacron pki rotate finish`",
 }
 
@@ -291,7 +285,5 @@ def _not_ready(progress: Progress) -> RotationError:
     return RotationError(
         f"cannot {FINISH}",
         why="; ".join([*named, *more]),
-        remedy="start those nodes and wait for `novacron pki rotate status`; revoke what will not come "
-        "back (`novacron certificate revoke NODE`); or add --force, after which they have to join "
-        "again",
+        remedy="start those nodes and wait until `novacron pki rotate status` shows them ready; revoke nodes that will not return (`novacron certificate revoke NODE`); or add --force, after which they must rejoin",
     )

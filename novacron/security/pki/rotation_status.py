@@ -1,7 +1,7 @@
-"""The rotation status: each node's latest report while the authority's key is replaced.
+"""Each node's latest report during a CA rotation.
 
-Each holder of the key keeps it in ``pki/rotation.json``. A report says which trust bundle a node has,
-and which authority has issued its certificate. Only a newer one counts: a replay changes nothing.
+Each CA key holder stores them in ``pki/rotation.json``. A report names the node's trust bundle and
+the issuer of its certificate. Only newer reports count, so replays have no effect.
 """
 
 from __future__ import annotations
@@ -14,32 +14,33 @@ from novacron.security.storage import disk_errors, held, read_document, write_do
 
 class NodeReport(Record):
     number: int
-    """The number of the trust bundle that the node has taken."""
+    """The number of the node's trust bundle."""
     issuer: str
-    """Hash of the key that issued the certificate with which it said so."""
+    """The key hash of the CA that issued the reporting certificate."""
     at: float
     """Seconds since the epoch."""
 
     def supersedes(self, before: NodeReport | None, issuing: str) -> bool:
-        """*issuing*: hash of the key that issues now. A node that has reported with a certificate of
-        that key does not go back to an older one."""
+        """Return whether this report is newer than *before*.
+
+        A report from the current issuer, *issuing*, is never superseded by one from an older CA.
+        """
         if before is None or self.number != before.number:
             return before is None or self.number > before.number
         return before.issuer not in (self.issuer, issuing)
 
 
 class RotationStatus:
-    """Every method blocks on the disk."""
+    """The file of node reports for a CA rotation. All methods block."""
 
     def __init__(self, directory: DataDirectory) -> None:
         self.path = directory.pki / "rotation.json"
         self._lock_path = directory.pki / "rotation.lock"
 
     def read(self) -> dict[str, NodeReport]:
-        """The reports by node. A damaged file counts as empty; a node reports again at its start.
+        """Return the reports by node id. Raises StorageFailedError if the file cannot be read.
 
-        Raises:
-          StorageFailedError: it cannot be read.
+        A corrupt file counts as empty; nodes report again when they start.
         """
         try:
             body = read_document(self.path) or {}
@@ -51,7 +52,7 @@ class RotationStatus:
             return {}
 
     def note(self, node_id: str, found: NodeReport, issuing: str) -> None:
-        """Store *found* if it :meth:`~NodeReport.supersedes`. Raises StorageFailedError."""
+        """Store a node's report if it is newer than the stored one. Raises StorageFailedError."""
         with held(self._lock_path):
             known = self.read()
             if not found.supersedes(known.get(node_id), issuing):
@@ -61,6 +62,6 @@ class RotationStatus:
             write_document(self.path, body)
 
     def forget(self) -> None:
-        """The rotation is over."""
+        """Delete all node reports."""
         with disk_errors("remove", self.path):
             remove_durably(self.path)

@@ -1,12 +1,11 @@
-"""The trust bundle: the signed list of the authorities that a cluster trusts, from its first rotation on.
+"""The trust bundle: the signed list of trusted CAs, present from the first CA rotation on.
 
-It lies in ``pki/ca.pem`` behind the certificates it lists, as a PEM block of its own that TLS
-libraries skip: what is trusted and by whose word is replaced in one piece, or not at all. Its number
-only grows. It is signed by every key that is trusted before or after it, and taken only where every
-root that is trusted so far has signed: from the moment a node trusts the new key as well, a thief
-of the old key cannot change what that node trusts.
+It follows the certificates in ``pki/ca.pem`` as a PEM block that TLS libraries ignore, so both are
+replaced atomically. Its number only increases. Every key trusted before or after the change signs
+it, and a node accepts it only if all its current roots have signed. Once a node trusts the new key
+too, a stolen old key cannot change what it trusts.
 
-Reading it needs no X.509, so that boots do not import that.
+Reading it does not need X.509, which keeps that import off the boot path.
 """
 
 from __future__ import annotations
@@ -25,20 +24,20 @@ if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePrivateKey
 
 BEGUN: Final = "begun"
-"""Both authorities are trusted, the old one issues."""
+"""Both CAs are trusted; the old one issues."""
 ISSUING: Final = "issuing"
-"""Both are trusted, the new one issues."""
+"""Both CAs are trusted; the new one issues."""
 SETTLED: Final = "settled"
-"""One is trusted."""
+"""Only one CA is trusted."""
 STAGES: Final = (BEGUN, ISSUING, SETTLED)
 
 MOST_BYTES: Final = 64 * 1024
-"""The largest bundle; one with two roots and a handover has 4 KiB."""
+"""A bundle with two roots and a handover is about 4 KiB."""
 MOST_FORMER: Final = 32
 _BEGIN: Final = b"-----BEGIN NOVACRON ROOTS-----\n"
 _END: Final = b"-----END NOVACRON ROOTS-----\n"
 _MEANING: Final = b"novacron: the authorities that a cluster trusts\0"
-"""Before what is signed, so that the signature means nothing else anywhere."""
+"""Domain separation prefix for the signed bytes."""
 
 
 class TrustBundle(Record):
@@ -47,25 +46,23 @@ class TrustBundle(Record):
     made: float
     """Seconds since the epoch."""
     cluster: str
-    """Hash of the key of the cluster's first authority, which names the cluster for good: what is
-    marked with it (databases, keys in a shared cache) stays the cluster's."""
+    """The first CA's key hash: the permanent cluster id, used to tag databases and cache keys."""
     roots: tuple[str, ...]
-    """Certificates as PEM, the one that issues first."""
+    """PEM certificates, the issuer first."""
     handover: str = ""
-    """The present authority's key in a certificate by the one before it (PEM), which nodes show
-    together with their own: one that has not heard of the new authority yet trusts it through this."""
+    """The current CA cross-signed by the previous one (PEM), for peers that lack the new root."""
     handover_ends: float = 0.0
     former: tuple[str, ...] = ()
-    """Hashes of the keys that were trusted once, oldest first."""
+    """The key hashes of retired CAs, oldest first."""
     signatures: Mapping[str, str] = {}
-    """Base64, by the hash of the key that made it (ECDSA, SHA-256)."""
+    """Base64 ECDSA-SHA256 signatures, by the signer's key hash."""
 
     def forgotten(self) -> frozenset[str]:
-        """The keys that are trusted no more, as the ledger has them: the first one is unnamed there."""
+        """Return the key hashes of retired CAs in ledger form, where the first CA may be ""."""
         return frozenset((*self.former, *([""] if self.cluster in self.former else [])))
 
     def chain(self, now: float) -> str:
-        """The handover that follows a newly issued certificate, as PEM, as long as it is valid."""
+        """Return the PEM handover certificate to append to new certificates, or "" once expired."""
         return self.handover if now < self.handover_ends else ""
 
     def signed_text(self) -> bytes:
@@ -74,7 +71,7 @@ class TrustBundle(Record):
         return _MEANING + canonical(body)
 
     def signed(self, keys: Mapping[str, EllipticCurvePrivateKey]) -> TrustBundle:
-        """A copy with a signature by each of *keys* (by hash)."""
+        """Return a copy of the bundle signed by each of *keys*."""
         from novacron.security.pki.inspection import sign
 
         text = self.signed_text()
@@ -82,39 +79,38 @@ class TrustBundle(Record):
         return self._replace(signatures=made)
 
     def block(self) -> bytes:
-        """The PEM block that peers exchange."""
+        """Encode the bundle as the PEM block that peers exchange."""
         return _BEGIN + base64.encodebytes(canonical(self._asdict())) + _END
 
     def pem(self) -> bytes:
-        """The content of ``pki/ca.pem``."""
+        """Return the content of ``pki/ca.pem``: the CA certificates and the bundle."""
         return "".join(self.roots).encode() + self.block()
 
 
-def read(data: bytes, where: str = "the list of authorities") -> TrustBundle | None:
-    """The bundle in *data*, which is as trustworthy as where it comes from; None where there is
-    none.
+def read(data: bytes, where: str = "the trust bundle") -> TrustBundle | None:
+    """Parse the trust bundle in *data* without verifying it; return None if there is none.
 
     Raises:
-      TrustBundleError: it is damaged.
+      TrustBundleError: The bundle is corrupt.
     """
     if b"NOVACRON ROOTS" not in data:
         return None
     text, end, _ = data.partition(_BEGIN)[2].partition(_END)
     if not end:
-        raise _refused(where, "it was cut off")
+        raise _refused(where, "the bundle is truncated")
     try:
         body = json.loads(base64.b64decode(text.replace(b"\n", b""), validate=True))
         return _from_document(body)
     except (ValueError, TypeError, KeyError, RecursionError):
-        # Raised anew: the decoder's exception holds the whole bundle.
+        # Raise outside the handler: the decoder's exception holds the whole bundle.
         pass
-    raise _refused(where, "it is damaged")
+    raise _refused(where, "the bundle is corrupt")
 
 
 def _from_document(body: Any) -> TrustBundle:
     if type(body) is not dict or body.keys() != set(TrustBundle._fields):
         raise ValueError
-    # Strictly: what is signed is these bytes, and not what can be made of them.
+    # No type coercion: the signature covers these exact values.
     if not (
         type(body["roots"]) is type(body["former"]) is list and type(body["signatures"]) is dict
     ):
@@ -137,24 +133,24 @@ def _from_document(body: Any) -> TrustBundle:
 
 
 def check(data: bytes, trusted: Sequence[x509.Certificate], now: float) -> TrustBundle:
-    """The bundle in *data*, once it is certain that every authority in *trusted* stands by it.
+    """Parse a trust bundle and verify that every CA in *trusted* has signed it.
 
     Raises:
-      TrustBundleError: it is damaged, somebody has not signed, or it lists what is no authority.
+      TrustBundleError: It is corrupt, lacks a signature, or lists a certificate that is not a CA.
     """
-    where = "a list of the cluster's authorities"
+    where = "the received trust bundle"
     if len(data) > MOST_BYTES:
-        raise _refused(where, "it is too large")
+        raise _refused(where, "the bundle is too large")
     found = read(data, where)
     if found is None:
-        raise _refused(where, "there is none in what was sent")
+        raise _refused(where, "the data contains no bundle")
     from novacron.security.pki.inspection import key_hash
 
     for root in trusted:
         hash = key_hash(root.public_key())
         if not _signed_by(found, hash, root):
             raise _refused(
-                where, f"the authority {hash[:16]}…, which this node trusts, has not signed"
+                where, f"the signature of the trusted CA {hash[:16]}… is missing or invalid"
             )
     _check_listed(found, now, lambda why: _refused(where, why))
     return found
@@ -179,20 +175,19 @@ def _check_listed(
     try:
         listed = [inspection.load_certificates(pem.encode(), "it") for pem in texts]
     except CertificateError as exc:
-        raise refused("a certificate in it is damaged") from exc
+        raise refused("a certificate in the bundle is corrupt") from exc
     roots = listed[: len(found.roots)]
     for each in listed:
-        # Several in one entry would be trusted by TLS and missing from everything that counts them.
+        # Extra certificates in one entry would be trusted by TLS but never counted.
         if len(each) != 1 or not inspection.is_authority(each[0]):
-            raise refused("what it lists is no authority")
+            raise refused("a bundle entry is not a single CA certificate")
     names = {inspection.key_hash(root.public_key()) for (root,) in roots}
     if len(names) != len(roots):
-        raise refused("it lists an authority twice")
+        raise refused("the bundle lists a CA twice")
     for (root,) in roots:
         if not inspection.issued_by(root, [root], (), now):
             raise refused(
-                "an authority in it is not valid now (by this machine's clock it is "
-                f"{to_text(now)}), or has not signed its own certificate"
+                f"a CA certificate in the bundle is not self-signed, or is not valid at the host time {to_text(now)}"
             )
 
 
@@ -200,16 +195,15 @@ def _refused(where: str, why: str) -> TrustBundleError:
     return TrustBundleError(
         f"refusing {where}",
         why=why,
-        remedy="if it came from a peer, look at that node; if it is the file pki/ca.pem, restore it "
-        "from a backup or join again",
+        remedy="if the bundle came from a peer, check that node; if it is pki/ca.pem, restore the file from a backup or rejoin",
     )
 
 
 def own_chain(bundle: TrustBundle | None, now: float) -> bytes:
-    """The certificates (PEM) that the authority's node shows behind its own; mostly none.
+    """Return the PEM chain that the CA's node presents after its own certificate; often empty.
 
-    While two authorities are trusted the old one is among them: a join token from before names it,
-    and leads over the handover to the new one.
+    While both CAs are trusted it includes the old one, which older join tokens pin and which leads
+    to the new CA through the handover.
     """
     if bundle is None or not (chain := bundle.chain(now)):
         return b""
