@@ -13,8 +13,8 @@
 Integers are big-endian. A row is an array of as many values as its table has columns: nil, integer
 of 64 bits, float of 64 bits, string (UTF-8) or binary. Tables come in the header's order.
 
-One format for both engines, so that a backup of one can be restored on the other. ``pg_dump`` has
-none for SQLite and no checksum at its end, and has to be installed, no older than the server.
+Both engines share the format, so a backup of one can be restored on the other. ``pg_dump`` does not
+cover SQLite, has no final checksum, and must be installed and as new as the server.
 """
 
 from __future__ import annotations
@@ -36,22 +36,20 @@ LENGTH: Final = struct.Struct(">I")
 DIGEST_BYTES: Final = 32
 
 MAX_HEADER: Final = 4 * MIB
-"""Some ten thousand columns."""
+"""Enough for tens of thousands of columns."""
 
 MAX_CONTENT: Final = 64 * MIB
-"""Bytes of one frame's content, which a reader holds in memory. One row must fit; the largest value
-that a node keeps is far below."""
+"""A frame's uncompressed content, which a reader holds in memory. One row must fit."""
 
 MAX_ITEMS: Final = 4096
-"""Rows in a frame, columns in a table, tables: what one array may announce. MessagePack's reader
-makes room for what is announced, at up to 1,024 levels of arrays in arrays: 32 MiB at worst."""
+"""The longest array of rows, columns or tables. MessagePack preallocates the declared length, at up
+to 1,024 nesting levels: 32 MiB at worst."""
 
 BATCH_BYTES: Final = MIB // 4
-"""Content of a frame as it is written, unless one row is more: enough for Zstandard to find what
-repeats, and small beside what a process takes anyway."""
+"""Target content size of a frame: large enough to compress well, small in memory."""
 
 _NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,62}")
-"""An identifier that both engines accept; PostgreSQL cuts longer ones."""
+"""An identifier that both engines accept; PostgreSQL truncates longer ones."""
 
 _DIGITS: Final = re.compile(r"[0-9]{1,8}")
 _OWNERS: Final = ("node", "cluster")
@@ -74,7 +72,7 @@ class Header(Record):
 
 
 def encode_header(header: Header) -> bytes:
-    """Prefix and header, as the file begins."""
+    """Encode the prefix and header with which a backup file starts."""
     document = {
         "novacron": header.version,
         "revision": header.revision,
@@ -91,26 +89,22 @@ def encode_header(header: Header) -> bytes:
 
 
 def decode_header(packed: bytes) -> Header:
-    """Read and check the header's own bytes.
-
-    Raises:
-      ValueError: with the reason, fit for a message.
-    """
+    """Decode and validate a backup header. Raises ValueError with a reason for the user."""
     try:
         document = msgpack.unpackb(packed, max_array_len=MAX_ITEMS, max_map_len=32, max_ext_len=0)
     except (ValueError, msgpack.UnpackException) as error:
-        raise ValueError("its header cannot be read") from error
+        raise ValueError("the header cannot be decoded") from error
     if not isinstance(document, dict):
-        raise ValueError("its header is no map")
+        raise ValueError("the header is not a map")
     revision = _text(document, "revision")
     if not _DIGITS.fullmatch(revision):
-        raise ValueError("its header has no revision")
+        raise ValueError("the header has no valid revision")
     engine = _text(document, "engine")
     if engine not in _ENGINES:
-        raise ValueError("its header names an unknown engine")
+        raise ValueError("the header names an unknown engine")
     created = document.get("created")
     if not isinstance(created, float) or not 0 <= created < 1e11:
-        raise ValueError("its header has no time")
+        raise ValueError("the header has no valid creation time")
     return Header(
         _text(document, "novacron"),
         revision,
@@ -124,7 +118,7 @@ def decode_header(packed: bytes) -> Header:
 def _text(document: dict[Any, Any], name: str) -> str:
     value = document.get(name)
     if not isinstance(value, str) or len(value) > 200:
-        raise ValueError(f"its header has no “{name}”")
+        raise ValueError(f"the header has no valid “{name}”")
     return value
 
 
@@ -134,12 +128,12 @@ def _owner(value: Any) -> Owner | None:
             return None
         case [str(kind), str(id)] if kind in _OWNERS and len(id) <= 200:
             return Owner(kind, id)
-    raise ValueError("its header has no readable owner")
+    raise ValueError("the header has an invalid owner")
 
 
 def _tables(value: Any) -> tuple[Table, ...]:
     if not isinstance(value, list):
-        raise ValueError("its header has no tables")
+        raise ValueError("the header has no table list")
     tables = []
     for entry in value:
         match entry:
@@ -148,14 +142,14 @@ def _tables(value: Any) -> tuple[Table, ...]:
             ):
                 tables.append(Table(name, tuple(map(_column, columns)), rows))
             case _:
-                raise ValueError("its header has a table that cannot be")
+                raise ValueError("the header has an invalid table")
     names = [table.name for table in tables]
     if len(set(names)) != len(names):
-        raise ValueError("its header names a table twice")
+        raise ValueError("the header lists a table twice")
     for table in tables:
         columns = [column.name for column in table.columns]
         if len(set(columns)) != len(columns):
-            raise ValueError("its header names a column twice")
+            raise ValueError("the header lists a column twice")
     return tuple(tables)
 
 
@@ -163,4 +157,4 @@ def _column(value: Any) -> Column:
     match value:
         case [str(name), str(kind)] if _NAME.fullmatch(name) and kind in KINDS:
             return Column(name, kind)
-    raise ValueError("its header has a column that cannot be")
+    raise ValueError("the header has an invalid column")

@@ -1,4 +1,4 @@
-"""Moves every row from a snapshot into a destination, and compares afterwards."""
+"""Copies every row from a snapshot into a destination, then verifies the copy."""
 
 from __future__ import annotations
 
@@ -18,45 +18,37 @@ from novacron.database.store import DatabaseCorruptError, DatabaseSchemaError
 from novacron.record import Record
 
 _EVERY: int = 256
-"""Rows between two reports."""
 
 
 class Loaded(Record):
-    """One table that arrived whole."""
+    """A table that was loaded and verified."""
 
     table: str
     rows: int
     checksum: str
-    """Independent of the order of its rows, see :class:`~novacron.database.copies.tables.Sum`."""
+    """Independent of row order; see :class:`~novacron.database.copies.tables.RowChecksum`."""
 
 
 def check_revision(snapshot: Snapshot) -> None:
-    """Refuse what newer code wrote, before anything is touched.
-
-    Raises:
-      DatabaseSchemaError: *snapshot* is newer than this NovaCron.
-    """
+    """Raise DatabaseSchemaError if *snapshot* has a schema newer than this release supports."""
     known = revisions()
     if snapshot.revision not in known:
         raise DatabaseSchemaError(
-            f"{snapshot.place} is newer than this NovaCron",
-            why=f"its schema is version {snapshot.revision}, this NovaCron knows {known[0]} to "
-            f"{known[-1]}",
-            remedy="use the NovaCron that wrote it, or a later one",
+            f"{snapshot.place} is newer than this NovaCron release",
+            why=f"the schema is version {snapshot.revision}, and this release supports {known[0]} to {known[-1]}",
+            remedy="use the NovaCron release that wrote it, or a later one",
         )
 
 
 def load(snapshot: Snapshot, destination: Destination, report: Report) -> list[Loaded]:
-    """Fill *destination* with everything in *snapshot*, read it back, and compare.
-
-    Nothing is committed here.
+    """Copy *snapshot* into *destination* and verify it by reading it back. Does not commit.
 
     Raises:
-      BackupInvalidError: the tables are not those of the schema, or rows do not fit into them.
-      DatabaseCorruptError: what was read back is not what was written.
+      BackupInvalidError: the tables or rows do not match the schema.
+      DatabaseCorruptError: the data read back differs from what was written.
     """
     total = sum(table.rows for table in snapshot.tables)
-    report("making the tables", 0, total)
+    report("creating tables", 0, total)
     theirs = {table.name: table for table in destination.prepare()}
     for table in snapshot.tables:
         _compare(snapshot, table, theirs.get(table.name))
@@ -79,34 +71,33 @@ def load(snapshot: Snapshot, destination: Destination, report: Report) -> list[L
 
     sums = [(table, new_sum(table)) for table in snapshot.tables]
     for table, written in sums:
-        destination.load(table, summed(snapshot.rows(table), written, f"filling {table.name}"))
+        destination.load(table, summed(snapshot.rows(table), written, f"loading {table.name}"))
     for table, written in sums:
         back = new_sum(table)
-        for _row in summed(destination.rows(table), back, f"comparing {table.name}"):
+        for _row in summed(destination.rows(table), back, f"verifying {table.name}"):
             pass
         if (back.rows, back.value) != (written.rows, written.value):
             raise DatabaseCorruptError(
-                f"{destination.place} does not keep what is written to it",
-                why=f"{table.name} was given {written.rows} rows with checksum {written.text}, and "
-                f"has {back.rows} with {back.text}",
-                remedy="nothing was changed; look at the disk and the memory below it",
+                f"data read back from {destination.place} differs from what was written",
+                why=f"{written.rows} rows with checksum {written.text} were written to {table.name}, but it has {back.rows} with {back.text}",
+                remedy="nothing was changed; check the database host's disk and memory",
             )
     return [Loaded(table.name, found.rows, found.text) for table, found in sums]
 
 
 def _compare(snapshot: Snapshot, table: Table, theirs: Table | None) -> None:
     if theirs is None:
-        why = f"it has a table {table.name}, which is not NovaCron's"
-        remedy = "move that table to a database of its own and make the backup again"
+        why = f"table {table.name} is not part of NovaCron's schema"
+        remedy = "move that table to a separate database, and create the backup again"
     else:
         names = {column.name for column in theirs.columns}
         strange = [column.name for column in table.columns if column.name not in names]
         if not strange:
             return
-        why = f"its table {table.name} has a column {strange[0]}, which is not NovaCron's"
-        remedy = "take that column away where the backup was made and make it again"
+        why = f"column {strange[0]} of table {table.name} is not part of NovaCron's schema"
+        remedy = "drop that column in the source database, and create the backup again"
     raise BackupInvalidError(
-        f"{snapshot.place} does not fit into a database of version {snapshot.revision}",
+        f"{snapshot.place} does not match schema version {snapshot.revision}",
         why=why,
         remedy=remedy,
     )

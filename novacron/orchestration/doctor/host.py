@@ -14,32 +14,32 @@ from novacron.orchestration.doctor.findings import Finding, ok, skipped, warning
 
 SHMEM_HUGE_PAGES: Final = "/sys/kernel/mm/transparent_hugepage/shmem_enabled"
 SHUTDOWN_UNITS: Final = {
-    "novacron-guests.service": "a host shutdown cuts the power of every guest",
+    "novacron-guests.service": "a host shutdown powers off every guest without warning",
     "novacron-drain.service": "no VM migrates away before a host shutdown",
 }
-"""The units that act when they are stopped, and what happens without each."""
+"""The units that act when they are stopped, and the consequence if each is inactive."""
 
 
 def own_unit(host: Host) -> str | None:
-    """NovaCron's systemd service that this process runs in; None where it was started otherwise."""
+    """Return the NovaCron systemd service that this process runs in, if any."""
     groups = host.read_if_there("/proc/self/cgroup") or ""
     found = re.search(r"/system\.slice/(novacron[^/\n]*\.service)$", groups, re.MULTILINE)
     return found[1] if found else None
 
 
 async def check_huge_pages(host: Host) -> Finding:
-    """Guest memory is shared memory, for which the better-known file ``enabled`` does not count."""
+    """Check that shared memory, which backs guest RAM, can use transparent huge pages."""
     choices = await trio.to_thread.run_sync(host.read_if_there, SHMEM_HUGE_PAGES)
     chosen = re.search(r"\[(\w+)\]", choices or "")
     if chosen is None:
         return skipped("huge_pages.unsupported", "this kernel has no transparent huge pages")
     if chosen[1] not in ("never", "deny"):
-        return ok(f"guest memory can use them (shmem_enabled is {chosen[1]})")
+        return ok(f"guest memory can use huge pages (shmem_enabled is {chosen[1]})")
     file = "/etc/tmpfiles.d/novacron-huge-pages.conf"
     return warning(
         "huge_pages.off",
         f"guest memory gets no huge pages (shmem_enabled is {chosen[1]}), which slows large VMs",
-        "allow them for programs that ask, as QEMU does; VMs get them at their next start",
+        "allow huge pages for programs that ask, as QEMU does; VMs get them at their next start",
         f"echo 'w {SHMEM_HUGE_PAGES} - - - - advise' > {file}",
         f"systemd-tmpfiles --create {file}",
     )
@@ -50,25 +50,26 @@ async def check_clock(host: Host) -> Finding:
         clock = await trio.to_thread.run_sync(system.clock, host)
     except NativeError as exc:
         return skipped(
-            "clock.unreadable", f"its state cannot be read, as in a container: {exc.why}"
+            "clock.unreadable",
+            f"cannot read the clock's status, as is usual in a container: {exc.why}",
         )
     if isinstance(clock, dict) and clock["synchronised"]:
         return ok("synchronised by a time service")
     return warning(
         "clock.unsynchronised",
-        "no time service keeps the clock right; certificates, tokens and guests rely on it",
-        "install one, such as chrony or systemd-timesyncd, and let it reach its servers",
+        "no time service synchronises the clock; certificates, tokens and guests rely on it",
+        "install a time service, such as chrony or systemd-timesyncd, and let it reach its servers",
         "apt install chrony",
     )
 
 
 async def check_shutdown(host: Host, unit: str | None) -> Finding:
-    """*unit* is the systemd service that runs the node, if one does."""
+    """Check that the units which stop or migrate VMs at host shutdown are active."""
     if unit is None:
         return skipped(
             "shutdown.no_service", "not a systemd service: stop VMs before the host shuts down"
         )
-    # systemd keeps such a link while a unit is active. Asking it would take D-Bus, which may be absent.
+    # systemd has this link while a unit is active. Querying it needs D-Bus, which may be missing.
     inactive = [
         name
         for name in SHUTDOWN_UNITS

@@ -1,4 +1,4 @@
-"""Whether VMs get KVM. The launcher runs the test: the node's own unit has no access to the device."""
+"""Checks that VMs can use KVM. The launcher runs the test: the node's unit lacks the device."""
 
 from __future__ import annotations
 
@@ -34,15 +34,15 @@ _RESTART: Final = f"systemctl restart {LAUNCHER_UNIT} {NODE_UNIT}"
 
 class KvmFacts(Record):
     output: str
-    """The line that the launcher's test printed; empty where it hung or crashed."""
+    """The line that the launcher's test printed; empty if it hung or crashed."""
     cpu_flags: frozenset[str]
     device_group: str | None
-    """The group that may use the device; None where only its owner may."""
+    """The group that may use the device; None if only its owner may."""
     vm_user: str
 
 
 async def check_kvm(launcher: Launcher, configured: str, in_use: str) -> Finding:
-    """*configured* is ``vm.accelerator``; *in_use* what the node chose, empty before it did."""
+    """Check that KVM works. *configured* is ``vm.accelerator``; *in_use* is the node's choice."""
     if configured == "tcg":
         return skipped("kvm.disabled", "not used: vm.accelerator is tcg, so VMs are emulated")
     if not await is_reachable(launcher):
@@ -68,7 +68,7 @@ def judge_kvm(facts: KvmFacts, configured: str, in_use: str) -> Finding:
     if microseconds > SLOWEST:
         return warning(
             "kvm.slow",
-            f"KVM is too slow: a test of 0.1 ms took {microseconds / 1000:.0f} ms",
+            f"KVM is too slow: a test that should take 0.1 ms took {microseconds / 1000:.0f} ms",
             "this host is probably an emulated VM itself: give it hardware-assisted nested "
             "virtualization, or use bare metal",
         )
@@ -90,7 +90,7 @@ def _unusable(facts: KvmFacts) -> Finding:
             return warning(
                 "kvm.owner_only",
                 f"only the owner of {DEVICE} may use it",
-                "give it to the group kvm, as udev normally does, and restart launcher and node",
+                "assign the device to group kvm, as udev normally does, and restart launcher and node",
                 f"chgrp kvm {DEVICE} && chmod 660 {DEVICE}",
                 f"usermod -aG kvm {facts.vm_user}",
                 _RESTART,
@@ -106,7 +106,7 @@ def _unusable(facts: KvmFacts) -> Finding:
         case "open: Operation not permitted":
             return warning(
                 "kvm.device_policy",
-                f"a device policy denies the launcher {DEVICE}",
+                f"a device policy denies the launcher access to {DEVICE}",
                 "allow the device in the launcher's unit, and in the container if there is one",
                 *drop_in(LAUNCHER_UNIT, "kvm", f"DeviceAllow={DEVICE} rw"),
                 f"systemctl restart {NODE_UNIT}",
@@ -124,14 +124,14 @@ def _absent(cpu_flags: frozenset[str]) -> Finding:
         if flag in cpu_flags:
             return warning(
                 "kvm.module",
-                f"there is no {DEVICE}, although the CPU has {flag}",
+                f"{DEVICE} is missing, although the CPU has {flag}",
                 "load the kernel module (in a container: pass the device in), and restart the node",
                 f"modprobe {module}",
                 _RESTART,
             )
     return warning(
         "kvm.absent",
-        f"there is no {DEVICE}, and the CPU offers neither VT-x nor AMD-V",
+        f"{DEVICE} is missing, and the CPU offers neither VT-x nor AMD-V",
         "this host is a VM: enable nested virtualization on its hypervisor"
         if "hypervisor" in cpu_flags
         else "enable virtualization in the firmware setup (BIOS or UEFI), and reboot",

@@ -28,7 +28,7 @@ from novacron.vm.qemu.launcher import Launch, Launcher
 from novacron.vm.qemu.processes import wait_ended
 
 ANSWER_SECONDS: Final = 5.0
-"""The client itself waits much longer, for a launcher that is being restarted."""
+"""Much shorter than the client's own timeout, which allows for a launcher restart."""
 KILL_SECONDS: Final = 2.0
 
 NEEDS_LAUNCHER: Final = skipped("launcher.needed", "not checked: needs the launcher")
@@ -41,11 +41,8 @@ class Probed(Record):
 
 
 async def probe(launcher: Launcher, *argv: str, directory: Path | None = None) -> Probed:
-    """Run a short program exactly as the launcher runs QEMU; it may write to *directory*.
-
-    Raises VmError: it cannot be started.
-    """
-    # The launcher forgets a process of such a name when it ends, so a crash leaves no entry.
+    """Run a short program in QEMU's sandbox, with write access to *directory*. Raises VmError."""
+    # The launcher forgets a process with this prefix when it exits, so a crash leaves no entry.
     id = f"output-{uuid.uuid4()}"
     launch = Launch(id, argv, str(directory or "/"), memory_max=256 * MIB, cpu_max=1.0)
     if directory is not None:
@@ -63,17 +60,17 @@ async def probe(launcher: Launcher, *argv: str, directory: Path | None = None) -
 
 
 async def _reach(launcher: Launcher) -> tuple[int, int]:
-    """The running launcher's version, and the uid of its VMs. Raises VmError."""
+    """Return the running launcher's version and the uid of its VMs. Raises VmError."""
     with trio.move_on_after(ANSWER_SECONDS):
         return await launcher.hello()
     raise VmUnresponsiveError(
         "the launcher is not running or hangs, so no VM can start",
-        why=f"no answer on {launcher.socket} within {ANSWER_SECONDS:g} s",
+        why=f"no response on {launcher.socket} within {ANSWER_SECONDS:g} s",
     )
 
 
 async def is_reachable(launcher: Launcher) -> bool:
-    """For checks that depend on the launcher: its failure is reported once, by its own check."""
+    """Return whether the launcher responds; only its own check reports a failure."""
     try:
         await _reach(launcher)
     except VmError:
@@ -82,7 +79,7 @@ async def is_reachable(launcher: Launcher) -> bool:
 
 
 async def vm_user(launcher: Launcher) -> str:
-    """The name of the user that QEMU runs as."""
+    """Return the name of the user that QEMU runs as."""
     _, uid = await launcher.hello()
     try:
         return pwd.getpwuid(uid).pw_name
@@ -97,7 +94,7 @@ async def check_launcher(launcher: Launcher) -> Finding:
         return from_error(
             "launcher.unreachable",
             exc,
-            "see why it stopped, and start it",
+            "check why the launcher stopped, and start it",
             f"journalctl -u {LAUNCHER_UNIT} -n 20",
             f"systemctl restart {LAUNCHER_UNIT}",
         )
@@ -106,7 +103,7 @@ async def check_launcher(launcher: Launcher) -> Finding:
         return warning(
             "launcher.outdated",
             f"the launcher runs version {running}, but version {installed} is installed",
-            "reload it; VMs keep running",
+            "reload the launcher; VMs keep running",
             f"systemctl reload {LAUNCHER_UNIT}",
         )
     user = await vm_user(launcher)
@@ -135,7 +132,7 @@ async def check_limits(launcher: Launcher) -> Finding:
 async def check_landlock(launcher: Launcher) -> Finding:
     if not await is_reachable(launcher):
         return NEEDS_LAUNCHER
-    # Anybody may list the root directory, unless Landlock forbids it.
+    # Any user may list the root directory, unless Landlock forbids it.
     if "Permission denied" in (await probe(launcher, "ls", "/")).output:
         return ok("confines each VM to its own files")
     return warning(

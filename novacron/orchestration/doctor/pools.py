@@ -1,4 +1,4 @@
-"""Whether the node and its VMs can write to a storage pool, and what stands in the way."""
+"""Checks that the node and its VMs can write to a storage pool, and diagnoses failures."""
 
 from __future__ import annotations
 
@@ -33,14 +33,14 @@ from novacron.vm.storage.pools import Pool, Pools, Space
 LOW_SPACE_SHARE: Final = 0.05
 CLEANUP_SECONDS: Final = 5.0
 HIDDEN_BY_UNITS: Final = ("/home", "/root", "/run/user", "/tmp", "/var/tmp")
-"""By ProtectHome= and PrivateTmp=; ReadWritePaths= does not bring them back."""
+"""Hidden by ProtectHome= and PrivateTmp=; ReadWritePaths= does not expose them again."""
 MOUNTS = Path("/proc/self/mountinfo")
 
 
 async def check_pool(
     pools: Pools, pool: Pool, launcher: Launcher, reserved_bytes: int, unit: str | None
 ) -> Finding:
-    """*unit* is the systemd service that runs the node, if one does."""
+    """Check that the node and its VMs can write to *pool*. *unit*: the node's systemd service."""
     place = pool.new_place()  # If the node crashes now, its next start deletes this.
     try:
         await pools.check(pool)
@@ -69,7 +69,7 @@ def judge_space(pool: Pool, space: Space, reserved_bytes: int) -> Finding | None
     free = f"{pool.path} has {readable(space.free_bytes)} of {readable(space.size_bytes)} free"
     remedy = "delete unused images, snapshots or VMs, or grow the file system"
     if space.free_bytes <= reserved_bytes:
-        reserve = f"vm.reserved_disk_bytes keeps {readable(reserved_bytes)}"
+        reserve = f"vm.reserved_disk_bytes reserves {readable(reserved_bytes)}"
         return failed("pool.full", f"{free} and {reserve}: no new disk fits", remedy)
     if space.free_bytes < LOW_SPACE_SHARE * space.size_bytes:
         return warning("pool.low_space", f"{free}; VMs pause when it is full", remedy)
@@ -89,14 +89,13 @@ async def _remove(place: Path) -> None:
 
 
 def _node_cannot_write(pool: Pool, error: VmError | OSError, unit: str | None) -> Finding:
-    """Touches no file of the pool: its server may be gone."""
+    """Explain why the node cannot write to *pool*, without touching it: its server may hang."""
     cause = error if isinstance(error, OSError) else error.__cause__
     if isinstance(cause, NotThePoolError):
         return failed(
             "pool.absent",
             str(cause),
-            "mount its file system; only if the directory is new or was replaced on purpose, run "
-            f"`novacron pool accept {pool.name}`",
+            f"mount the pool's file system; only if the directory is new or was replaced on purpose, run `novacron pool accept {pool.name}`",
             f"findmnt --target {shlex.quote(str(pool.path))}",
         )
     number = cause.errno if isinstance(cause, OSError) else None
@@ -113,14 +112,14 @@ def _node_cannot_write(pool: Pool, error: VmError | OSError, unit: str | None) -
         return failed(
             "pool.missing",
             f"{pool.path} does not exist",
-            "mount its file system; or, for a new pool, create the directory",
+            "mount the pool's file system; or, for a new pool, create the directory",
             f"mkdir -p {path} && {chown}",
         )
     if number == errno.EROFS and unit and not _file_system_is_read_only(pool.path):
         return failed(
             "pool.sandbox",
             f"{pool.path} is read-only inside {unit}",
-            "allow it in a drop-in, and give it to the node's user",
+            "make the directory writable in a drop-in, and make the node's user its owner",
             chown,
             *_allow_writing(unit, pool),
         )
@@ -128,7 +127,7 @@ def _node_cannot_write(pool: Pool, error: VmError | OSError, unit: str | None) -
         return failed(
             "pool.read_only",
             f"the file system of {pool.path} is read-only",
-            "look for disk errors in the kernel's log, then mount it read-write",
+            "check the kernel log for disk errors, then mount the file system read-write",
             f"findmnt --target {path}",
         )
     if number in (errno.EACCES, errno.EPERM):
@@ -136,7 +135,7 @@ def _node_cannot_write(pool: Pool, error: VmError | OSError, unit: str | None) -
         return failed(
             "pool.permission",
             f"the node's user {user} may not write to {pool.path}",
-            "give it to that user, who must also be able to enter every directory above",
+            "make that user the pool's owner, and let it enter every parent directory",
             chown,
             f"find {path} -mindepth 1 -maxdepth 1 \\( {own} -name {pool.incoming.name} \\) "
             f"-exec chown -R {user}: {{}} +",
@@ -168,13 +167,13 @@ async def _write_as_vm(pool: Pool, place: Path, launcher: Launcher) -> Finding |
         return failed(
             "pool.launcher_sandbox",
             summary,
-            "allow it in a drop-in of the launcher",
+            "make the pool writable in a drop-in for the launcher",
             *_allow_writing(LAUNCHER_UNIT, pool),
         )
     return failed(
         "pool.vm_access",
         summary,
-        f"let that user enter every directory above, and check that {LAUNCHER_UNIT} does not hide it",
+        f"let that user enter every parent directory, and check that {LAUNCHER_UNIT} does not hide the pool",
         f"namei -l {shlex.quote(str(pool.path))}",
     )
 
@@ -189,7 +188,7 @@ def _allow_writing(unit: str, pool: Pool) -> tuple[str, ...]:
 
 
 def _file_system_is_read_only(path: Path) -> bool:
-    """Whether the file system itself is, as opposed to the unit's view of it."""
+    """Return whether the file system itself is read-only, not just the unit's view of it."""
     depth, read_only = -1, False
     for line in MOUNTS.read_text(errors="surrogateescape").splitlines():
         fields = line.split(" ")

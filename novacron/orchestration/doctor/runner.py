@@ -1,4 +1,4 @@
-"""Runs checks side by side, so that one that hangs or crashes hides no other."""
+"""Runs checks concurrently, so that one that hangs or crashes does not hide the others."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ Check = Callable[[], Awaitable[Finding]]
 async def run_checks(
     checks: Mapping[str, Check], timeout_seconds: float
 ) -> list[tuple[str, Finding]]:
-    """Each check's name and finding, in the order of *checks*."""
+    """Run *checks* concurrently and return each name and finding, in the given order."""
     findings: dict[str, Finding] = {}
 
     async def run(name: str) -> None:

@@ -1,4 +1,4 @@
-"""The list of checks, and the few that need nothing but the node."""
+"""The list of the doctor's checks, and those that need only the node itself."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ log = logging.getLogger("novacron.orchestration")
 
 
 class Doctor:
-    """Constructed in a worker thread when the node starts: it notes which code is installed."""
+    """Runs the host checks. Constructed in a worker thread, since it fingerprints the code."""
 
     def __init__(
         self,
@@ -74,12 +74,12 @@ class Doctor:
         versions.HOST_VERSIONS.serve(peers, self._answer_versions)
 
     async def remove_leftovers(self) -> None:
-        """Remove the test VM of a run during which the node crashed."""
+        """Remove the test VM that a crash of the node left behind."""
         try:
             with trio.move_on_after(CLEANUP_SECONDS):
                 await self._trial_vm.remove_leftovers()
         except (VmError, OSError) as exc:
-            log.warning("the test VM of novacron doctor could not be removed: %s", exc)
+            log.warning("cannot remove the test VM of novacron doctor: %s", exc)
 
     async def run(self, timeout_seconds: float) -> JsonObject:
         unit = host.own_unit(Host())
@@ -134,7 +134,7 @@ class Doctor:
         if installed != self._code_at_start:
             return warning(
                 "node.outdated",
-                "NovaCron was upgraded or changed after this node started, which runs the old code",
+                "NovaCron was upgraded or changed after this node started; the node still runs the old code",
                 "restart the node; VMs keep running",
                 f"systemctl restart {NODE_UNIT}",
             )
@@ -152,15 +152,15 @@ class Doctor:
         try:
             version = (await self._hypervisor.qemu()).text
         except VmError as exc:
-            return from_error("qemu.unusable", exc, "install QEMU again")
+            return from_error("qemu.unusable", exc, "reinstall QEMU")
         return versions.unsupported(versions.QEMU, version) or ok(version)
 
     async def _check_quorum(self) -> Finding:
         if self._state is None or not self._state.available:
             return failed(
                 "quorum.component_down",
-                "this node takes no part in the cluster's state: its component state is down",
-                "see why",
+                "this node cannot access the cluster state: the state component is down",
+                "check why the component is down",
                 "novacron components",
             )
         cluster = await self._state.describe()
@@ -171,7 +171,7 @@ class Doctor:
         return await versions.check_peers(self._peers, await self._versions())
 
     async def _versions(self) -> dict[str, str | None]:
-        """Of the programs that must work together across hosts; None for one that does not run."""
+        """Return the versions of NovaCron, QEMU and etcd on this host; None if one cannot run."""
         found: dict[str, str | None] = {"NovaCron": __version__, "QEMU": None, "etcd": None}
         with contextlib.suppress(NovaCronError):
             found["QEMU"] = (await self._hypervisor.qemu()).text
@@ -184,7 +184,7 @@ class Doctor:
 
 
 def _without_units(finding: Finding) -> Finding:
-    """For a node that was started by hand, where commands about NovaCron's services would mislead."""
+    """Drop the commands about NovaCron's systemd units, for a node that was started by hand."""
     commands = [one for one in finding.commands if not re.search(r"novacron\S*\.service", one)]
     return finding._replace(commands=commands)
 

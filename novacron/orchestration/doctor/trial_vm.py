@@ -1,8 +1,8 @@
 """A throw-away VM, started the way every VM is, whose guest proves that it ran.
 
-The guest is one boot sector. It turns a random challenge into a response, writes that to its disk and
-to its serial console, and later powers itself off, so that its QEMU ends even if the node has crashed.
-The VM is on no record; its id is fixed for each node, so that the next run finds what a crash left.
+The guest is one boot sector. It turns a random challenge into a response, writes that to its disk
+and serial console, and later powers itself off, so that QEMU exits even if the node has crashed.
+The VM has no record; its id is fixed per node, so the next run finds any leftovers.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ ID_NAMESPACE: Final = uuid.UUID("6f1d3c0e-52a7-4c4b-9a55-0d0c70a1d0c7")
 
 
 def boot_sector(challenge: bytes) -> bytes:
-    """16-bit x86 code, which the BIOS loads at 0x7c00 with the boot drive in dl."""
+    """Build the test guest: 16-bit x86 code, loaded at 0x7c00 with the boot drive in dl."""
     wait = (LIFETIME_SECONDS * 1_000_000 >> 16).to_bytes(2, "little").hex()
     code = bytes.fromhex(
         "31c0 8ed8 8ec0 fc"  # ds = es = 0; cld
@@ -92,9 +92,9 @@ class TrialVm:
                     await self.remove_leftovers()
 
     async def remove_leftovers(self) -> None:
-        """End the VM and delete its files. Costs two looks at the disk where there is nothing.
+        """Kill the test VM and delete its files; cheap if there is nothing to remove.
 
-        Raises VmError: the launcher cannot be asked; the files stay, as a reminder.
+        Raises VmError if the launcher is unreachable; the files stay, so that a later run retries.
         """
         if await trio.Path(self._run_directory).exists():
             await self._end_qemu()
@@ -104,13 +104,13 @@ class TrialVm:
         await trio.to_thread.run_sync(shutil.rmtree, self._run_directory, True)
 
     async def _end_qemu(self) -> str:
-        """Kill it if it runs, and have the launcher forget it. Returns how it ended, if that is known."""
-        # The launcher is asked, not /proc: that shows a process as ended before its last thread has.
+        """Kill the test VM's QEMU, remove it from the launcher, and return its exit status."""
+        # Ask the launcher: /proc shows a process as exited before its last thread has.
         while child := next((c for c in await self._launcher.children() if c.id == self.id), None):
             if child.ended:
                 await self._launcher.forget(self.id)
                 return child.status
-            with contextlib.suppress(VmNotFoundError):  # It has just ended.
+            with contextlib.suppress(VmNotFoundError):  # It has just exited.
                 await self._launcher.kill(self.id, signal.SIGKILL)
             await trio.sleep(POLL_SECONDS)
         return ""
@@ -135,8 +135,8 @@ class TrialVm:
             how = await self._end_qemu()
             return failed(
                 "vm.qemu_ended",
-                f"QEMU ended before its guest ran ({how or 'no status'}): {said or 'no message'}",
-                "fix what QEMU names; if it was killed, the kernel's log says why",
+                f"QEMU exited before the guest ran ({how or 'no status'}): {said or 'no message'}",
+                "fix the problem that QEMU reports; if it was killed, check the kernel log",
                 "journalctl -k -n 20",
             )
         seconds = trio.current_time() - started_at
@@ -159,7 +159,7 @@ class TrialVm:
         return Disk(name="root", file=file, size_bytes=DISK_BYTES, slot=BOOT_DISK_SLOT)
 
     async def _console_shows(self, response: bytes, process: Process) -> bool:
-        """Wait for *response* on the serial console; False once QEMU has ended without it."""
+        """Wait for *response* on the serial console; return False if QEMU exits first."""
         console = trio.Path(self._run_directory / CONSOLE_LOG)
         while is_running(process.pid, process.started):
             with contextlib.suppress(FileNotFoundError):

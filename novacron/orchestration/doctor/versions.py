@@ -1,4 +1,4 @@
-"""Versions: what is supported, whether the node runs what is installed, and what other nodes run."""
+"""Version checks: supported dependencies, outdated running code, and differences among nodes."""
 
 from __future__ import annotations
 
@@ -19,7 +19,6 @@ from novacron.orchestration.peer_calls import Empty, PeerCall, PeerMessage
 from novacron.orchestration.peers import Node, Peers, UnknownRequestError
 from novacron.record import Record
 
-"""The peer request for a node's versions and its time."""
 PEER_SECONDS: Final = 10.0
 MAX_SKEW_SECONDS: Final = 2.0
 MOST_NAMES: Final = 5
@@ -39,7 +38,7 @@ class Supported(Record):
     name: str
     oldest: tuple[int, ...]
     newest: tuple[int, ...]
-    """A shorter one includes all that begin so."""
+    """A shorter tuple includes all versions with that prefix."""
 
 
 QEMU: Final = Supported("QEMU", (6, 2), (11,))
@@ -65,7 +64,7 @@ def unsupported(supported: Supported, version: str) -> Finding | None:
 
 
 def code_fingerprint(directory: Path) -> str:
-    """Changes when the code in *directory* is replaced, also by a build of the same version. Blocks."""
+    """Return a hash that changes whenever the code in *directory* is replaced. Blocks."""
     digest = hashlib.sha256()
     for parent, directories, files in os.walk(directory):
         directories[:] = sorted(set(directories) - {"__pycache__", "node_modules"})
@@ -92,7 +91,7 @@ async def check_peers(peers: Peers, own: Mapping[str, str | None]) -> Finding:
             problems["versions"].append(f"{node.name} runs an older NovaCron")
             return
         except (NovaCronError, trio.TooSlowError):
-            problems["unreachable"].append(f"{node.name} does not answer")
+            problems["unreachable"].append(f"{node.name} is unreachable")
             return
         # Their clock was read at some moment between the request and the response.
         skew = theirs.time - min(max(theirs.time, asked_at), time.time())
@@ -107,7 +106,7 @@ async def check_peers(peers: Peers, own: Mapping[str, str | None]) -> Finding:
         for node in nodes:
             nursery.start_soon(compare, node)
     remedies = {
-        "unreachable": "run `novacron doctor` on each host that does not answer",
+        "unreachable": "run `novacron doctor` on each unreachable host",
         "clock": "run a time service on every host",
         "versions": "upgrade the older hosts: VMs may not migrate to an older version",
     }
@@ -125,7 +124,7 @@ async def check_peers(peers: Peers, own: Mapping[str, str | None]) -> Finding:
 
 
 def _differences(own: Mapping[str, str | None], theirs: Mapping[str, str | None]) -> str:
-    """Patch releases of QEMU and etcd work together, and a missing program is its host's finding."""
+    """Describe the version differences from a peer, ignoring QEMU and etcd patch releases."""
     found = []
     for name, here in own.items():
         there = theirs.get(name)

@@ -1,1 +1,1 @@
-"""Usage and troubles of the host and its machines, for graphs and alert rules."""
+"""Usage and fault metrics of the host and its VMs, for graphs and alert rules."""

@@ -1,4 +1,4 @@
-"""The usage of the host and its machines in the last hour and day, as means over fixed steps. Pure."""
+"""Usage history of the host and its VMs for the last hour and day, as means over fixed steps."""
 
 from __future__ import annotations
 
@@ -10,16 +10,16 @@ import msgpack  # type: ignore[import-untyped]
 from novacron.component import JsonObject
 
 HOST = "host"
-"""The subject that is no machine."""
+"""The subject key for the host, as opposed to a VM id."""
 FIGURES = ("cpu_percent", "memory_bytes", "read_bps", "written_bps", "received_bps", "sent_bps")
 SPANS = {"hour": (30, 120), "day": (300, 288)}
-"""Seconds of a step, and how many there are: 10 KB a machine."""
+"""Seconds per step, and the number of steps: 10 KB per VM."""
 
 _GAP = array("f", [math.nan])
 
 
 class _Series:
-    """Means, the newest last."""
+    """A fixed-length series of means, newest last."""
 
     __slots__ = ("last", "means", "samples")
 
@@ -28,7 +28,7 @@ class _Series:
         self.last = last
         """Number of the newest step since the epoch."""
         self.samples = samples
-        """In that step."""
+        """The number of samples in the newest step."""
 
     def add(self, step: int, value: float) -> None:
         if step != self.last:
@@ -53,7 +53,7 @@ class _Series:
 
 
 class History:
-    """Times are seconds since the epoch; a subject is a machine's id or :data:`HOST`."""
+    """Usage series by subject (a VM id or :data:`HOST`). Times are seconds since the epoch."""
 
     def __init__(self) -> None:
         self._series: dict[tuple[str, str, str], _Series] = {}
@@ -81,14 +81,14 @@ class History:
         }
 
     def expire(self, now: float) -> None:
-        """Forget the subjects of which nothing would be shown."""
+        """Drop the series that have no data within their span."""
         for key, series in list(self._series.items()):
             seconds, steps = SPANS[key[2]]
             if now // seconds - series.last >= steps:
                 del self._series[key]
 
     def dump(self, only: str | None = None) -> bytes:
-        """All subjects, or *only* this one."""
+        """Serialise the history of all subjects, or of *only* one."""
         rows = [
             (*key, series.means.tobytes(), series.last, series.samples)
             for key, series in self._series.items()
@@ -97,19 +97,16 @@ class History:
         return bytes(msgpack.packb(rows))
 
     def load(self, dumped: bytes, only: str | None = None) -> None:
-        """Add a dump, or *only* this subject of it. Where both have a step, the dump's counts.
-
-        Raises ValueError: it is not what :meth:`dump` gives.
-        """
+        """Merge a dump, or *only* one subject of it; the dump wins on overlap. Raises ValueError."""
         try:
             for subject, figure, span, packed, last, samples in msgpack.unpackb(dumped):
                 means = array("f", packed)
                 if len(means) != SPANS[span][1] or samples < 0 or any(map(math.isinf, means)):
-                    raise ValueError("a series is damaged")
+                    raise ValueError("a series is corrupt")
                 if only in (None, subject):
                     series = _Series(means, int(last), int(samples))
                     if known := self._series.get((subject, figure, span)):
                         series.fill_gaps(known)
                     self._series[subject, figure, span] = series
         except (TypeError, KeyError) as exc:
-            raise ValueError("it has another layout") from exc
+            raise ValueError("unknown history format") from exc

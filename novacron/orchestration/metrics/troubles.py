@@ -1,4 +1,4 @@
-"""Metrics of what is wrong with this node's machines, replicas and pools: alert rules read them."""
+"""Fault metrics for this node's VMs, replicas and pools, which alert rules read."""
 
 from __future__ import annotations
 
@@ -17,28 +17,29 @@ from novacron.orchestration.vms.power import Power
 from novacron.vm.storage.pools import Pool, Pools
 
 CALM = 1.0
-"""Least seconds between two looks at all machines."""
 
 _down = Gauge(
     "novacron_vm_down",
-    "1 while a machine should run and does not, and neither an operator nor a task is the cause.",
+    "1 while a VM that should be running is down, other than by an operator or a task.",
     ("vm",),
 )
 _crashed = Gauge(
     "novacron_vm_crash_timestamp_seconds",
-    "When a machine last ended without shutting down.",
+    "When a VM last exited without a clean shutdown.",
     ("vm",),
 )
 _taken = Gauge(
-    "novacron_vm_takeover_timestamp_seconds", "When a machine was taken from a lost node.", ("vm",)
+    "novacron_vm_takeover_timestamp_seconds",
+    "When a VM last failed over from a lost node.",
+    ("vm",),
 )
 _copied = Gauge(
     "novacron_vm_replica_timestamp_seconds",
-    "The moment that a machine's replica is of; 0 until its first copy is whole.",
+    "The point in time of a VM's replica; 0 until the first copy is complete.",
     ("vm",),
 )
 _interval = Gauge(
-    "novacron_vm_replica_interval_seconds", "How often a machine is to be replicated.", ("vm",)
+    "novacron_vm_replica_interval_seconds", "Configured replication interval of a VM.", ("vm",)
 )
 _size = Gauge("novacron_pool_size_bytes", "Size of a pool's file system.", ("pool",))
 _free = Gauge("novacron_pool_free_bytes", "Free space in a pool.", ("pool",))
@@ -77,7 +78,7 @@ class TroubleMetrics:
         busy = self._tasks.all_busy()
         for id, machine in self._inventory.machines.items():
             name, guest = machine.name, self._power.guests.get(id)
-            # One that its operator has paused gives no reason.
+            # A VM that an operator paused has no reason set.
             halted = guest is None or (guest.state != "running" and guest.why)
             if machine.wanted == "running" and halted and id not in busy:
                 _down.set(1, name)

@@ -1,4 +1,4 @@
-"""Samples the usage of the host and of each running machine, for metrics and graphs."""
+"""Samples the resource usage of the host and of each running VM, for metrics and graphs."""
 
 from __future__ import annotations
 
@@ -24,47 +24,46 @@ from novacron.vm.qemu.guest import BEAT_DEADLINE, Guest
 log = logging.getLogger("novacron.orchestration")
 
 INTERVAL = 15.0
-"""Seconds between two samples: what Prometheus asks for by default."""
+"""Matches the usual Prometheus scrape interval."""
 SAVE_EVERY = 40
-"""Samples that a crash may lose of the history."""
 
-_running = observe.Gauge("novacron_vm_running", "Virtual machines that run on this node.")
+_running = observe.Gauge("novacron_vm_running", "VMs running on this node.")
 _cpu = observe.Counter(
-    "novacron_vm_cpu_seconds_total", "Processor time of a machine, its devices included.", ("vm",)
+    "novacron_vm_cpu_seconds_total", "CPU time of a VM, including its devices.", ("vm",)
 )
 _memory = observe.Gauge(
-    "novacron_vm_memory_bytes", "Memory of the host that a machine holds now.", ("vm",)
+    "novacron_vm_memory_bytes", "Host memory that a VM currently uses.", ("vm",)
 )
 _read = observe.Counter(
-    "novacron_vm_disk_read_bytes_total", "Bytes a machine read from its disks.", ("vm",)
+    "novacron_vm_disk_read_bytes_total", "Bytes a VM read from its disks.", ("vm",)
 )
 _written = observe.Counter(
-    "novacron_vm_disk_written_bytes_total", "Bytes a machine wrote to its disks.", ("vm",)
+    "novacron_vm_disk_written_bytes_total", "Bytes a VM wrote to its disks.", ("vm",)
 )
 _received = observe.Counter(
     "novacron_vm_network_received_bytes_total",
-    "Bytes a machine received, as its guest agent says.",
+    "Bytes a VM received, as reported by its guest agent.",
     ("vm",),
 )
 _sent = observe.Counter(
     "novacron_vm_network_sent_bytes_total",
-    "Bytes a machine sent, as its guest agent says.",
+    "Bytes a VM sent, as reported by its guest agent.",
     ("vm",),
 )
 _restarts = observe.Gauge(
-    "novacron_vm_restarts", "Restarts of a machine by its policy since it was started.", ("vm",)
+    "novacron_vm_restarts", "Automatic restarts of a VM since it was started.", ("vm",)
 )
 
 _COUNTERS = {"cpu": _cpu, "read": _read, "written": _written, "received": _received, "sent": _sent}
 _OF_QEMU = ("cpu", "read", "written")
-"""These begin at zero in each QEMU. The guest keeps the others itself, also through a migration."""
+"""These restart at zero in each QEMU. The guest counts the others, also across a migration."""
 
 Reading = tuple[float, float]
-"""A total as the guest has reported it, and how many seconds ago."""
+"""A total reported by the guest, and its age in seconds."""
 
 
 class Usage:
-    """Samples every machine now and then. One that does not answer costs its own deadline alone."""
+    """Periodically samples every VM. An unresponsive VM costs only its own timeout."""
 
     def __init__(self, power: Power, file: Path) -> None:
         self._file = file
@@ -72,9 +71,9 @@ class Usage:
         self._unsaved = False
         self._power = power
         self._last: dict[tuple[str, str], tuple[float, float]] = {}
-        """Each total as it was sampled last, and when."""
+        """The last sample of each total, and when it was taken."""
         self._before_resets: dict[tuple[str, str], float] = {}
-        """The sum of what a total had reached whenever it began anew."""
+        """The sum of the values that each total had reached before its resets."""
         self._shown: set[str] = set()
         self._loaded = False
         self._using_file = trio.Lock()
@@ -98,12 +97,14 @@ class Usage:
             except FileNotFoundError:
                 pass
             except (OSError, ValueError) as exc:
-                log.warning("graphs begin anew, since %s cannot be read: %s", self._file, exc)
+                log.warning(
+                    "discarding the usage history, because %s cannot be read: %s", self._file, exc
+                )
             self._loaded = True
 
     async def sample_vms(self) -> None:
         _running.set(len(self._power.guests))
-        # The QEMU that waits for a migrating VM would show a second series, which begins at zero.
+        # A migration's destination QEMU would show a second series that starts at zero.
         guests = [guest for guest in self._power.guests.values() if self._power.is_in_use(guest)]
         self._forget({guest.name for guest in guests})
         async with trio.open_nursery() as nursery:
@@ -111,11 +112,11 @@ class Usage:
                 nursery.start_soon(self._sample, guest)
 
     def view(self, span: str, subject: str = HOST) -> JsonObject:
-        """The history of the host, or of the machine with that id."""
+        """Return the usage history of the host, or of the VM with id *subject*."""
         return self._history.view(subject, span, time.time())
 
     async def save(self) -> None:
-        """Keep the history for the next run of the node."""
+        """Save the usage history for the next run of the node."""
         if not self._unsaved:
             return
         self._unsaved = False
@@ -124,25 +125,27 @@ class Usage:
             async with self._using_file:
                 await trio.to_thread.run_sync(write_atomically, self._file, self._history.dump())
         except OSError as exc:
-            log.warning("cannot keep the graphs in %s: %s", self._file, exc)
+            log.warning("cannot save the usage history to %s: %s", self._file, exc)
 
     # --- Migrations --------------------------------------------------------------------------------
 
     async def graphs(self, id: str) -> bytes:
-        """The history of one VM, for :meth:`merge_graphs` on another node."""
+        """Serialise one VM's usage history, for :meth:`import_history` on another node."""
         await self._load()
         return self._history.dump(id)
 
     async def merge_graphs(self, id: str, graphs: bytes) -> None:
-        """Raises ValueError: they are damaged."""
+        """Merge a migrated VM's usage history. Raises ValueError if it is corrupt."""
         await self._load()
         self._history.load(graphs, id)
         self._unsaved = True
         await self.save()
 
     async def counters(self, guest: Guest) -> tuple[dict[str, float], dict[str, Reading]]:
-        """The ``carried_counters`` of the guest's next QEMU, and the readings for :meth:`continue_from`.
-        The agent is not asked: the guest may be paused."""
+        """Return the counters and readings that a migration carries to the destination.
+
+        The guest agent is not queried, since the guest may be paused.
+        """
         fresh: dict[str, float] = {}
         with contextlib.suppress(OSError):
             fresh["cpu"], _ = await trio.to_thread.run_sync(_process, guest.process.pid)
@@ -160,7 +163,7 @@ class Usage:
         return counters, readings
 
     def continue_from(self, guest: Guest, readings: Mapping[str, Reading]) -> None:
-        """Let the first sample of a VM that has arrived give rates, so that its graphs have no gap."""
+        """Seed the counters of a migrated VM from *readings*, so that its graphs have no gap."""
         at_launch = dict.fromkeys(_OF_QEMU, (0.0, guest.process_seconds))
         for what, (total, age_seconds) in {**readings, **at_launch}.items():
             self._last.setdefault((_run(guest), what), (total, trio.current_time() - age_seconds))
@@ -191,7 +194,7 @@ class Usage:
                 self._count(guest, what, total)
         with contextlib.suppress(VmError):
             await self._ask_agent(guest)
-        # Also where only a reading from before a migration is known, as of a paused guest.
+        # Even if only a reading from before a migration is known, as for a paused guest.
         for what, counter in _COUNTERS.items():
             if last := self._last.get((_run(guest), what)):
                 counter.values[(guest.name,)] = self._offset(guest, what) + last[0]
@@ -207,12 +210,12 @@ class Usage:
         self._advance(guest.id, _run(guest), what, total)
 
     def _offset(self, guest: Guest, what: str) -> float:
-        """What a counter is ahead of the total that QEMU or the guest reports."""
+        """Return how far a counter is ahead of the total that QEMU or the guest reports."""
         carried = (guest.carried_counters or {}).get(what, 0.0)
         return carried + self._before_resets.get((_run(guest), what), 0.0)
 
     def _advance(self, subject: str, run: str, what: str, total: float) -> None:
-        """Note the rate since the last sample. A total that went back began anew."""
+        """Record the rate since the last sample; a total that decreased was reset."""
         now = trio.current_time()
         last, then = self._last.get((run, what), (0.0, now))
         self._last[run, what] = total, now
@@ -223,7 +226,7 @@ class Usage:
             self._history.add(subject, figure, scale * (total - last) / (now - then), time.time())
 
     def _forget(self, running: set[str]) -> None:
-        """A machine that does not run has no figures; its counters begin anew with it."""
+        """Remove the metrics of VMs that are not running; their counters restart with them."""
         for name in self._shown - running:
             for family in (_cpu, _memory, _read, _written, _received, _sent, _restarts):
                 family.values.pop((name,), None)
@@ -247,12 +250,12 @@ async def _disk_totals(guest: Guest) -> dict[str, float]:
 
 
 def _host() -> tuple[int, dict[str, float]]:
-    """Bytes of memory in use, and totals since the host started."""
+    """Return the host's used memory in bytes, and its CPU, disk and network totals since boot."""
     import psutil
 
     cpu, memory = psutil.cpu_times(), psutil.virtual_memory()
     totals = {"cpu": cpu.user + cpu.nice + cpu.system + cpu.irq + cpu.softirq}
-    # Devices alone: partitions, volumes and bridges count the same bytes again.
+    # Physical devices only: partitions, volumes and bridges count the same bytes again.
     for name, disk in psutil.disk_io_counters(perdisk=True).items():
         if os.path.exists(f"/sys/block/{name}/device"):
             totals["read"] = totals.get("read", 0) + disk.read_bytes
@@ -265,7 +268,7 @@ def _host() -> tuple[int, dict[str, float]]:
 
 
 def _process(pid: int) -> tuple[float, int]:
-    """Processor time in seconds and resident memory in bytes."""
+    """Return a process's CPU time in seconds and resident memory in bytes."""
     text = Path(f"/proc/{pid}/stat").read_bytes()
     fields = text[text.rindex(b")") + 2 :].split()
     ticks = int(fields[11]) + int(fields[12])
