@@ -1,4 +1,4 @@
-"""An operator's work on a database from outside of the node: the part that both engines share."""
+"""Database administration from outside the node: the part that both engines share."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from novacron.units import NodeId
 
 
 class Finding(Record):
-    """One thing that is wrong."""
+    """One problem that verification found."""
 
     what: str
     remedy: str
@@ -39,11 +39,11 @@ class Migrated(Record):
     before: str | None
     after: str
     backup: Path | None
-    """Made before; None where nothing was to be done or nothing was there."""
+    """The backup taken first; None if there was nothing to migrate or back up."""
 
 
 class Occupant(Record):
-    """The content that a restoration would replace."""
+    """The content that a restore would replace."""
 
     revision: str | None
     owner: str | None
@@ -62,16 +62,15 @@ class Restored(Record):
 
 
 class Operations(ABC):
-    """All methods block, and raise :class:`~novacron.errors.DatabaseError`.
+    """Administrative operations on a database. All methods block and raise DatabaseError.
 
-    Args:
-      authorities: the cluster's name, then the authorities it has or had; called only where a
-        cluster's data are concerned.
+    *authorities* returns the cluster's id, then its current and former CAs; it is called only for
+    cluster data.
     """
 
     engine: str
     key: str
-    """The key of the configuration that names the database."""
+    """The configuration key that names the database."""
 
     def __init__(
         self,
@@ -88,20 +87,20 @@ class Operations(ABC):
 
     @abstractmethod
     def _locate(self) -> tuple[str, Path]:
-        """The database's name in messages, and the directory for backups that are given no name."""
+        """Return the database's display name and the default backup directory."""
 
     @property
     @abstractmethod
     def owner(self) -> Owner:
-        """The owner that a restoration gives it."""
+        """The owner that a restore assigns to the database."""
 
     @abstractmethod
     def status(self) -> dict[str, Any]:
-        """``state`` is ``current``, ``pending``, ``absent``, or ``unusable`` with a ``fault``."""
+        """Return the status: ``current``, ``pending``, ``absent``, or ``unusable`` with a fault."""
 
     @abstractmethod
     def verify(self, *, full: bool) -> Verification:
-        """Everything that is wrong; changes nothing. *full*: also every index against its table."""
+        """Check the database without changing it. *full* also checks indexes against tables."""
 
     @abstractmethod
     def revision(self) -> str | None: ...
@@ -114,53 +113,48 @@ class Operations(ABC):
 
     @abstractmethod
     def alone(self, what: str, *, force: bool) -> AbstractContextManager[None]:
-        """Make sure that no node works on the database while *what* is done."""
+        """Ensure that no node uses the database while the operation *what* runs."""
 
     @abstractmethod
     def occupant(self) -> Occupant | None:
-        """The content that a restoration would replace, also if it is damaged; None if there is none."""
+        """Describe the content that a restore would replace, even if corrupt; None if empty."""
 
     @abstractmethod
     def restore(self, snapshot: Snapshot, report: Report, *, keep: bool) -> Restored:
-        """Replace everything by *snapshot*, within :meth:`alone`. *keep*: save the old content."""
+        """Replace the database with *snapshot*, saving the old content if *keep*.
+
+        Call within :meth:`exclusive_access`.
+        """
 
     def owns(self, owner: Owner) -> bool:
-        """Whether *owner* is this node or its cluster."""
+        """Return whether *owner* is this node or its cluster."""
         return owner.id in ((self._node_id,) if owner.kind == "node" else self._authorities())
 
     def check_adoption(self, snapshot: Snapshot) -> None:
-        """Refuse another node's or cluster's data.
-
-        Raises:
-          DatabaseSchemaError: names both.
-        """
+        """Raise DatabaseSchemaError if *snapshot* belongs to another node or cluster."""
         owner = snapshot.owner
         if owner is None or self.owns(owner):
             return
         raise DatabaseSchemaError(
             f"{snapshot.place} belongs to another {owner.kind}",
-            why=f"it was made by {owner}, {self.place} is that of {self.owner}",
-            remedy="add --adopt if its data are to become this one's",
+            why=f"it was created by {owner}, but {self.place} belongs to {self.owner}",
+            remedy="add --adopt to take over its data",
         )
 
     def check_occupant(self, there: Occupant | None) -> None:
-        """Refuse to replace what is another node's or cluster's: it was configured by mistake.
-
-        Raises:
-          DatabaseSchemaError: names both.
-        """
+        """Raise DatabaseSchemaError if the database to replace is another node's or cluster's."""
         kind = self.owner.kind
         if there is None or there.owner is None or self.owns(Owner(kind, there.owner)):
             return
         raise DatabaseSchemaError(
             f"{self.place} belongs to another {kind}",
-            why=f"it was made by {kind} {there.owner}, this is {self.owner}",
-            remedy=f"correct {self.key}; or add --adopt if what is there is to be replaced",
+            why=f"the database was created by {kind} {there.owner}, but this is {self.owner}",
+            remedy=f"correct {self.key}, or add --adopt to replace the existing content",
             key=self.key,
         )
 
     def _status(self, found: Snapshot | NovaCronError | None, **more: Any) -> dict[str, Any]:
-        """The status document of a database that was read, could not be read, or is absent."""
+        """Build the status document of a database that is readable, unreadable or missing."""
         document: dict[str, Any] = {
             "engine": self.engine,
             "place": self.place,
@@ -185,13 +179,13 @@ class Operations(ABC):
         }
         del document["rows"]
         if owner is not None and not self.owns(owner):
-            fault = f"it belongs to another {owner.kind}, {owner.id}, and a node here refuses it"
+            fault = f"the database belongs to another {owner.kind}, {owner.id}, so this node refuses to use it"
             document |= {"state": "unusable", "fault": fault}
         return document
 
 
 def _list_copies(directory: Path) -> list[dict[str, Any]]:
-    """Backups of every kind in *directory*, newest first, at most ten."""
+    """List the ten newest backups of any kind in *directory*, newest first."""
     found = []
     try:
         with os.scandir(directory) as entries:
@@ -214,27 +208,28 @@ def instant(seconds: float) -> str:
 def schema_findings(
     found: dict[str, str], definitions: Callable[[sqlite3.Connection], dict[str, str]], differs: str
 ) -> list[Finding]:
-    """Compare *found* with the *definitions* of the newest schema. Migrations are written once for
-    both engines, so their result in SQLite is the model. *differs*: the format of a mismatch."""
+    """Compare the schema *found* with the newest schema, and return the differences.
+
+    Both engines share the migrations, so SQLite is the model. *differs* formats a mismatch.
+    """
     with closing(sqlite3.connect(":memory:")) as model:
         model.executescript(SQLITE_SNAPSHOT.read_text(encoding="utf-8"))
         wanted = definitions(model)
-    faults = [f"the schema has no {name}" for name in sorted(wanted.keys() - found.keys())]
+    faults = [f"the schema lacks {name}" for name in sorted(wanted.keys() - found.keys())]
     faults += [
-        f"the schema has {name}, which is not NovaCron's"
-        for name in sorted(found.keys() - wanted.keys())
+        f"the schema has an unexpected {name}" for name in sorted(found.keys() - wanted.keys())
     ]
     faults += [
         differs.format(name=name, found=found[name], wanted=wanted[name])
         for name in sorted(wanted.keys() & found.keys())
         if wanted[name] != found[name]
     ]
-    remedy = "restore a backup, or undo what was done to the schema by hand"
+    remedy = "restore a backup, or undo the manual schema changes"
     return [Finding(what, remedy) for what in faults]
 
 
 def broken_reference(table: str, parent: str) -> Finding:
     return Finding(
-        f"a row of {table} refers to a row of {parent} that is not there",
+        f"a row of {table} refers to a missing row of {parent}",
         "restore a backup, or repair the row by hand",
     )

@@ -1,4 +1,4 @@
-"""An operator's work on the PostgreSQL database of a cluster."""
+"""Administration of a cluster's PostgreSQL database."""
 
 from __future__ import annotations
 
@@ -42,7 +42,6 @@ from novacron.database.store import DatabaseLimitError, closed_on_error
 from novacron.errors import DatabaseError, NovaCronError
 
 _NAMED = 5
-"""Nodes that a message names."""
 
 
 class PostgresqlOperations(Operations):
@@ -71,7 +70,7 @@ class PostgresqlOperations(Operations):
                 more["nodes"] = len(_running_nodes(session))
                 return self._status(snapshot, **more)
         except NovaCronError as error:
-            # Also where a secret cannot be read: an answer all the same.
+            # Report a status even if a secret cannot be read.
             return self._status(error, **more)
 
     def verify(self, *, full: bool) -> Verification:
@@ -115,8 +114,10 @@ class PostgresqlOperations(Operations):
         return Occupant(revision, owner, rows, _size(session), fault)
 
     def restore(self, snapshot: Snapshot, report: Report, *, keep: bool) -> Restored:
-        """In one transaction, the backup of the old content included. After any error but
-        DatabaseOutcomeUnknownError nothing is changed."""
+        """Restore *snapshot* in one transaction, which includes backing up the old content.
+
+        After any error except DatabaseOutcomeUnknownError, nothing has changed.
+        """
         check_revision(snapshot)
         session, authority = self._session, self.owner.id
         seconds = self._settings.postgresql.migrate_timeout
@@ -128,7 +129,7 @@ class PostgresqlOperations(Operations):
         if names := table_names(session.row):
             _lock_tables(session, names, seconds)
             if not self._force:
-                # Once more, now that no node can register.
+                # Check again, now that no node can register.
                 _check_nobody_runs(session, "restore")
             if keep:
                 kept = self._keep(unused_name(self.backups, "replaced"), report)
@@ -137,7 +138,7 @@ class PostgresqlOperations(Operations):
         destination.finish(authority)
         report("committing", 1, 1)
         session.commit()
-        # Without statistics the server plans as for empty tables. The restoration is done either way.
+        # Without statistics the server plans as for empty tables. The restore is done either way.
         with contextlib.suppress(DatabaseError):
             session.execute("ANALYZE")
         return Restored(tables, kept, revisions()[-1])
@@ -152,7 +153,7 @@ class PostgresqlOperations(Operations):
             raise type(error)(
                 f"cannot save the old content of {self.place}",
                 why=str(error),
-                remedy="nothing was changed; add --discard to replace it all the same",
+                remedy="nothing was changed; add --discard to replace the content without saving it",
             ) from error
 
     def _open(self, *, changing: bool) -> Session:
@@ -189,7 +190,7 @@ def _check_nobody_runs(session: Session, what: str) -> None:
     running = _running_nodes(session)
     if not running:
         return
-    # No join: a damaged database may have only one of the two tables.
+    # No join: a corrupt database may have only one of the two tables.
     beats: dict[str, float] = {}
     if "node_heartbeat" in table_names(session.row):
         beats = dict(session.fetch("SELECT node_id, beat FROM node_heartbeat"))
@@ -202,12 +203,11 @@ def _check_nobody_runs(session: Session, what: str) -> None:
     ]
     more = len(running) - len(names)
     raise DatabaseInUseError(
-        f"cannot {what} the database while nodes run on it",
-        why=f"{len(running)} are registered as running: "
+        f"cannot {what} the database while nodes are using it",
+        why=f"{len(running)} node(s) are registered as running: "
         + ", ".join(names)
         + (f" and {more} more" if more else ""),
-        remedy="stop them first; add --force if they are gone without having said so, or are to "
-        "find what is restored",
+        remedy="stop the nodes first; add --force if they have crashed, or should continue on the restored data",
     )
 
 
@@ -217,7 +217,6 @@ def _lock_tables(session: Session, names: list[str], seconds: float) -> None:
     except DatabaseLimitError as error:
         raise DatabaseLimitError(
             f"the tables of the database at {session.where} are in use",
-            why=f"a transaction has kept them for {seconds:g} s",
-            remedy="stop the nodes, or end it: SELECT pid, query FROM pg_stat_activity WHERE "
-            "state LIKE 'idle in transaction%'",
+            why=f"another transaction has held locks on them for {seconds:g} s",
+            remedy="stop the nodes, or end that transaction: SELECT pid, query FROM pg_stat_activity WHERE state LIKE 'idle in transaction%'",
         ) from error

@@ -30,12 +30,9 @@ from novacron.database.store import DatabaseCorruptError, DatabaseUnavailableErr
 def verify_postgresql(
     session: Session, place: str, owns: Callable[[Owner], bool], *, full: bool
 ) -> Verification:
-    """Everything that is wrong with the database; changes nothing.
+    """Check the database without changing it. Raises DatabaseError if it is inaccessible.
 
-    *full*: also every row is read, and every index is held against its table where amcheck is there.
-
-    Raises:
-      DatabaseError: it cannot be looked at.
+    *full* also reads every row and, with amcheck, checks every index against its table.
     """
     findings: list[Finding] = []
     notes: list[str] = []
@@ -53,7 +50,7 @@ def verify_postgresql(
             findings.append(Finding(error.why, error.remedy))
     if session.one("SHOW data_checksums") != "on":
         notes.append(
-            "the server keeps no checksums of its pages: a bit that flipped in a value is not found"
+            "the server has page checksums disabled, so a flipped bit in a value goes undetected"
         )
     return Verification(findings, notes)
 
@@ -65,14 +62,14 @@ def _owner_findings(
     authority = read_authority(session.row, place)
     if authority is not None and not owns(Owner("cluster", authority)):
         yield Finding(
-            f"it belongs to another cluster, that of the authority {authority}",
-            "set database.postgresql.name to this cluster's, or bring back the authority",
+            f"the database belongs to another cluster, whose CA is {authority}",
+            "set database.postgresql.name to this cluster's database, or restore that CA",
         )
 
 
 def _schema_findings(session: Session, place: str) -> Iterator[Finding]:
     if require_revision(session, place) == revisions()[-1]:
-        differs = "{name} is {found}, and the migrations make it {wanted}"
+        differs = "{name} is {found}, but the migrations define it as {wanted}"
         yield from schema_findings(_definitions(session), _model, differs)
 
 
@@ -147,7 +144,7 @@ def _index(unique: bool, columns: list[str]) -> str:
 
 
 def _catalogue_findings(session: Session) -> Iterator[Finding]:
-    """Constraints and indexes that are there and do not count."""
+    """Report constraints and indexes that exist but are marked invalid."""
     for kind, name, table in session.fetch(
         "SELECT 'constraint', conname, conrelid::regclass::text FROM pg_constraint"
         " WHERE connamespace = current_schema()::regnamespace AND NOT convalidated"
@@ -163,8 +160,7 @@ def _catalogue_findings(session: Session) -> Iterator[Finding]:
 
 
 def _reference_findings(session: Session) -> Iterator[Finding]:
-    """Rows that refer to others which are not there. The server prevents them, but not with triggers
-    switched off, nor after damage."""
+    """Report foreign key violations, which disabled triggers or corruption can cause."""
     for table, parent, columns, others in foreign_keys(session):
         fits = " AND ".join(
             f"p.{quoted(other)} = c.{quoted(column)}"
@@ -184,7 +180,7 @@ def _index_findings(session: Session, full: bool, notes: list[str]) -> Iterator[
     )
     if schema is None:
         notes.append(
-            "indexes were not checked: CREATE EXTENSION amcheck in this database makes it possible"
+            "indexes were not checked: run CREATE EXTENSION amcheck in this database to enable that"
         )
         return
     for oid, name in session.fetch(
@@ -195,9 +191,7 @@ def _index_findings(session: Session, full: bool, notes: list[str]) -> Iterator[
         try:
             session.fetch(f"SELECT {schema}.bt_index_check(%s, %s)", (oid, full))
         except DatabaseCorruptError as error:
-            yield Finding(
-                f"the index {name} is damaged: {error.why}", f"REINDEX INDEX {quoted(name)}"
-            )
+            yield Finding(f"index {name} is corrupt: {error.why}", f"REINDEX INDEX {quoted(name)}")
         except DatabaseUnavailableError as error:
             notes.append(
                 f"indexes were not checked: {error.why}. GRANT EXECUTE ON FUNCTION "
@@ -207,7 +201,7 @@ def _index_findings(session: Session, full: bool, notes: list[str]) -> Iterator[
 
 
 def _row_findings(session: Session) -> Iterator[Finding]:
-    """Every row, as a backup would: what cannot be read shows here and not when it is needed."""
+    """Read every row as a backup would, and report the tables that are unreadable."""
     for table in postgresql_tables(session, count=False):
         try:
             for _row in copy_out(session, table):

@@ -35,17 +35,16 @@ KINDS_OF_TYPES: Final = {
     "character varying": "text",
     "bytea": "blob",
 }
-"""The types that the migrations use. The seam stores truth values as integers and instants as reals."""
+"""The types that the migrations use. Booleans are stored as integers, timestamps as reals."""
 
 SNAPSHOT_MODE: Final = "ISOLATION LEVEL REPEATABLE READ READ ONLY"
-"""One snapshot for all statements; a standby gives it too, which SERIALIZABLE would not."""
+"""One snapshot for all statements; unlike SERIALIZABLE, it also works on a standby."""
 
 
 class PostgresqlSnapshot:
-    """The database as the open transaction of *session* sees it. Closing it closes the session.
+    """The database as seen by the open transaction of *session*, which :meth:`close` closes.
 
-    Raises:
-      DatabaseError: nothing of NovaCron's is there, or it cannot be read.
+    Raises DatabaseError if the database has no NovaCron schema or cannot be read.
     """
 
     engine = "postgresql"
@@ -66,8 +65,7 @@ class PostgresqlSnapshot:
 
 
 class PostgresqlDestination:
-    """The schema of an open transaction, for :func:`~novacron.database.copies.loader.load`: what
-    was there is dropped, and it is seen by others when the caller commits."""
+    """A PostgreSQL schema to load into; the old tables are dropped in the caller's transaction."""
 
     def __init__(self, change: SchemaChange, place: str, revision: str) -> None:
         self.place = place
@@ -78,7 +76,7 @@ class PostgresqlDestination:
     def prepare(self) -> tuple[Table, ...]:
         there = ", ".join(map(quoted, table_names(self._session.row)))
         if there:
-            # Without CASCADE: what others made of these tables is not ours to drop.
+            # No CASCADE: objects that others built on these tables are not ours to drop.
             try:
                 self._session.execute(f"DROP TABLE {there}")
             except DatabaseInvalidError as error:
@@ -86,21 +84,17 @@ class PostgresqlDestination:
                     raise
                 raise DatabaseSchemaError(
                     f"the tables in {self.place} cannot be replaced",
-                    why=f"something else was made of them: {error.why}",
-                    remedy="drop it (psql names it after DROP TABLE), and make it again afterwards",
+                    why=f"other objects depend on them: {error.why}",
+                    remedy="drop those objects (psql lists them after DROP TABLE), and recreate them afterwards",
                 ) from error
         self._change.upgrade(self._revision)
         tables = postgresql_tables(self._session, count=False)
-        # A migration may have put rows into tables it made, which refer to each other.
+        # A migration may have inserted rows into tables that refer to each other.
         self._session.execute(f"TRUNCATE {', '.join(quoted(table.name) for table in tables)}")
         return tables
 
     def load(self, table: Table, rows: Iterable[Row]) -> None:
-        """Add *rows* to the table of that name.
-
-        Raises:
-          BackupInvalidError: a row does not fit; nothing of the transaction can be kept.
-        """
+        """Insert *rows* into *table*. Raises BackupInvalidError, which aborts the transaction."""
         statement = f"COPY {quoted(table.name)} ({column_list(table)}) FROM STDIN"
         number = 0
         try:
@@ -119,20 +113,19 @@ class PostgresqlDestination:
                 raise
             where = (cause.diag.context or "").partition(":")[0]
             raise BackupInvalidError(
-                f"a row of {table.name} does not fit into PostgreSQL",
-                # The server's own words would quote the value.
+                f"PostgreSQL rejected a row of {table.name}",
+                # The server's message would quote the value.
                 why=f"{type(cause).__name__} in {where or f'row {number}'}",
-                remedy="correct that row where the backup was made, and make it again",
+                remedy="correct that row in the source database, and create the backup again",
             ) from error
 
     def rows(self, table: Table) -> Iterator[Row]:
         yield from copy_out(self._session, table)
 
     def finish(self, authority: str) -> None:
-        """Set the sequences, migrate to the newest revision and note the owner.
+        """Set the sequences, migrate to the newest revision and record the owner.
 
-        Raises:
-          DatabaseError: a migration failed; nothing of the transaction can be kept.
+        Raises DatabaseError if a migration fails, which aborts the transaction.
         """
         self._change.upgrade()
         for table, column in self._session.fetch(
@@ -150,7 +143,7 @@ class PostgresqlDestination:
 
 
 def copy_out(session: Session, table: Table) -> Iterator[Row]:
-    """All rows of *table*, one at a time: the server waits for the reader."""
+    """Stream all rows of *table*, one at a time."""
     types = {name: kind for of, name, kind, *_ in catalogue_columns(session) if of == table.name}
     statement = (
         f"COPY (SELECT {column_list(table)} FROM {quoted(table.name)}) TO STDOUT (FORMAT BINARY)"
@@ -168,11 +161,7 @@ def copy_out(session: Session, table: Table) -> Iterator[Row]:
 
 
 def postgresql_tables(session: Session, *, count: bool = True) -> tuple[Table, ...]:
-    """Every table whose rows are carried along, from the catalogue itself.
-
-    Raises:
-      DatabaseSchemaError: a column has a type that NovaCron does not use.
-    """
+    """Return the tables to copy. Raises DatabaseSchemaError for an unsupported column type."""
     names = [
         name
         for name in table_names(session.row)
@@ -185,8 +174,8 @@ def postgresql_tables(session: Session, *, count: bool = True) -> tuple[Table, .
         if kind not in KINDS_OF_TYPES:
             raise DatabaseSchemaError(
                 f"the table {name} cannot be copied",
-                why=f"its column {column} is of type {kind}, which NovaCron does not use",
-                remedy="move what is not NovaCron's to a schema of its own",
+                why=f"column {column} has type {kind}, which NovaCron does not use",
+                remedy="move objects that are not NovaCron's to a separate schema",
             )
         columns[name].append(Column(column, KINDS_OF_TYPES[kind]))
     refers: dict[str, list[str]] = {}
@@ -200,7 +189,7 @@ def postgresql_tables(session: Session, *, count: bool = True) -> tuple[Table, .
 
 
 def catalogue_columns(session: Session) -> list[tuple[str, str, str, bool, bool]]:
-    """Table, name, type, whether NOT NULL, and whether generated, for each column in its order."""
+    """Return (table, name, type, not null, generated) for every column, in order."""
     return session.fetch(
         "SELECT c.relname, a.attname, format_type(a.atttypid, NULL), a.attnotnull,"
         " a.attgenerated <> '' FROM pg_attribute a JOIN pg_class c ON c.oid = a.attrelid"
@@ -210,7 +199,7 @@ def catalogue_columns(session: Session) -> list[tuple[str, str, str, bool, bool]
 
 
 def foreign_keys(session: Session) -> list[tuple[str, str, list[str], list[str]]]:
-    """Table, table it refers to, and the columns of both, for each foreign key."""
+    """Return (table, referenced table, columns, referenced columns) for every foreign key."""
     return session.fetch(
         "SELECT t.relname, p.relname,"
         " ARRAY(SELECT attname::text FROM unnest(conkey) WITH ORDINALITY k(n, i)"
@@ -227,9 +216,9 @@ def require_revision(session: Session, place: str) -> str:
     revision = read_revision(session.row, place)
     if revision is None:
         raise DatabaseSchemaError(
-            f"there is nothing of NovaCron's in {place}",
-            why="it has no table that holds the schema's version",
-            remedy="start a node on it, or run novacron database migrate",
+            f"{place} has no NovaCron schema",
+            why="the schema version table is missing",
+            remedy="start a node with this database, or run novacron database migrate",
             key="database.postgresql.name",
         )
     return revision

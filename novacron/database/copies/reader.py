@@ -1,4 +1,4 @@
-"""Reads a backup file, and trusts nothing in it before it is checked."""
+"""Reads a backup file, validating everything in it before use."""
 
 from __future__ import annotations
 
@@ -41,17 +41,12 @@ _INTEGERS: Final = range(-(2**63), 2**63)
 class BackupFile:
     """An open backup file as a :class:`~novacron.database.copies.tables.Snapshot`.
 
-    :meth:`verify` reads it to its end; :attr:`tables` are to be used only after that. The file
-    stays open in between, so that what was verified is what is read.
+    Use :attr:`tables` only after :meth:`verify`. The file stays open in between, so that what was
+    verified is what is read.
     """
 
     def __init__(self, path: Path) -> None:
-        """Read and check the header.
-
-        Raises:
-          BackupInvalidError: it is no backup, or one of a later format.
-          DatabaseUnavailableError: it cannot be read.
-        """
+        """Open the file and check its header. Raises BackupInvalidError or DatabaseError."""
         self.path = path
         self.place = str(path)
         self._hash = hashlib.sha256()
@@ -71,19 +66,14 @@ class BackupFile:
         self._file.close()
 
     def verify(self, report: Report) -> None:
-        """Read everything: every row is well-formed, the tables have the rows that the header says,
-        and the checksum at the end fits.
-
-        Raises:
-          BackupInvalidError: with the first thing that is wrong.
-        """
+        """Check every row, the row counts and the checksum. Raises BackupInvalidError."""
         done = 0
         for _index, rows in self._checked_frames():
             done += len(rows)
             report("checking the backup", done, self.header.rows, self._file.tell())
 
     def rows(self, table: Table) -> Iterator[Row]:
-        """As a snapshot's. What is read is checked again, and the last table's end with it."""
+        """Yield the rows of *table*, validating them again; the last table checks the checksum."""
         index = self.tables.index(table)
         if index == 0:
             self._frames, self._held = self._checked_frames(), None
@@ -102,17 +92,17 @@ class BackupFile:
     def _read_header(self) -> Header:
         prefix = self._file.read(PREFIX.size)
         if not prefix.startswith(MAGIC):
-            raise self._invalid("it does not begin as a backup does")
+            raise self._invalid("the file does not start with a backup signature")
         prefix += self._take(PREFIX.size - len(prefix))
         _magic, version, reserved, length = PREFIX.unpack(prefix)
         if version != VERSION:
             raise BackupInvalidError(
                 f"the backup {self.path} cannot be read",
-                why=f"its format is version {version}, this NovaCron knows version {VERSION}",
-                remedy="use the NovaCron that wrote it, or a later one",
+                why=f"the backup has format version {version}, and this release supports version {VERSION}",
+                remedy="use the NovaCron release that wrote it, or a later one",
             )
         if reserved or length > MAX_HEADER:
-            raise self._invalid("its beginning is damaged")
+            raise self._invalid("the file prefix is corrupt")
         packed = self._take(length)
         try:
             header = decode_header(packed)
@@ -123,7 +113,7 @@ class BackupFile:
         return header
 
     def _checked_frames(self) -> Iterator[tuple[int, list[Row]]]:
-        """Index of the table and rows, to the end of the file, which is checked before this ends."""
+        """Yield (table index, rows) for each frame, then validate the end of the file."""
         with read_errors(self.path):
             yield from self._read_frames()
 
@@ -142,33 +132,35 @@ class BackupFile:
             if length == 0:
                 break
             if length > MAX_CONTENT:
-                raise self._invalid("a frame is longer than any can be")
+                raise self._invalid("a frame exceeds the maximum size")
             frame = self._take(length)
             hashed.update(frame)
             try:
-                # Looked at before a byte of it is allocated.
+                # Check the size before allocating anything.
                 size = zstandard.get_frame_parameters(frame).content_size
                 if not 0 < size <= MAX_CONTENT:
-                    raise self._invalid("a frame has no size that can be")
+                    raise self._invalid("a frame declares an invalid size")
                 content = decompress.decompress(frame, allow_extra_data=False)
             except zstandard.ZstdError as error:
                 raise self._invalid("a frame cannot be decompressed") from error
             index, rows = self._decode(content)
             if index < last:
-                raise self._invalid("its tables are not in order")
+                raise self._invalid("the tables are out of order")
             last = index
             counts[index] += len(rows)
             yield index, rows
         digest = self._take(DIGEST_BYTES)
         if digest != hashed.digest():
-            raise self._invalid("its checksum does not fit: something in it was changed")
+            raise self._invalid("checksum mismatch: the file was modified")
         if self._file.read(1):
-            raise self._invalid("something follows its end")
+            raise self._invalid("unexpected data after the end of the backup")
         for table, count in zip(self.tables, counts, strict=True):
             if count != table.rows:
-                raise self._invalid(f"it has {count} of {table.rows} rows of {table.name}")
+                raise self._invalid(
+                    f"the file has {count} of the {table.rows} rows of {table.name}"
+                )
         if self.sha256 not in ("", hashed.hexdigest()):
-            raise self._invalid("it was changed while it was read")
+            raise self._invalid("the file changed while it was being read")
         self.sha256 = hashed.hexdigest()
 
     def _decode(self, content: bytes) -> tuple[int, list[Row]]:
@@ -181,49 +173,47 @@ class BackupFile:
         match found:
             case [int(index), list(rows)] if type(index) is int and rows:
                 if not 0 <= index < len(self.tables):
-                    raise self._invalid("a frame belongs to no table")
+                    raise self._invalid("a frame refers to an unknown table")
             case _:
                 raise self._invalid("a frame holds no rows")
         width = len(self.tables[index].columns)
         for row in rows:
             if not isinstance(row, list) or len(row) != width:
-                raise self._invalid(f"a row of {self.tables[index].name} has a wrong shape")
+                raise self._invalid(
+                    f"a row of {self.tables[index].name} has the wrong number of columns"
+                )
             for value in row:
                 kind = type(value)
                 if kind is int:
                     if value not in _INTEGERS:
-                        raise self._invalid("it holds an integer of more than 64 bits")
+                        raise self._invalid("an integer exceeds 64 bits")
                 elif value is not None and kind not in (str, float, bytes):
-                    raise self._invalid("it holds a value of no known type")
+                    raise self._invalid("a value has an unknown type")
         return index, rows
 
     def _take(self, count: int) -> bytes:
         data = self._file.read(count)
         if len(data) < count:
-            raise self._invalid("it is cut short")
+            raise self._invalid("the file is truncated")
         return data
 
     def _invalid(self, why: str) -> BackupInvalidError:
         return BackupInvalidError(
             f"the backup {self.path} cannot be used",
             why=why,
-            remedy="take another backup, or this one from where it was copied",
+            remedy="use another backup, or copy this one again from its source",
         )
 
 
 def open_file(path: Path, *, busy_timeout: float) -> BackupFile | SqliteSnapshot:
-    """Open a backup or a SQLite database, told apart by their first bytes. The caller closes it.
-
-    Raises:
-      DatabaseError: it is neither, or not usable; says why.
-    """
+    """Open a backup or SQLite file, detected by its first bytes. Raises DatabaseError."""
     with read_errors(path):
         # A pipe cannot be read twice, and might never be written to.
         if not stat.S_ISREG(os.stat(path).st_mode) and not path.is_dir():
             raise DatabaseUnavailableError(
                 f"cannot read {path}",
-                why="it is no regular file, and what is checked first is read again",
-                remedy="copy it to a file, and name that",
+                why="not a regular file; a backup is read twice, first to verify it",
+                remedy="copy the data to a regular file, and specify that",
             )
         with open(path, "rb") as file:
             head = file.read(len(SQLITE_MAGIC))
@@ -232,8 +222,9 @@ def open_file(path: Path, *, busy_timeout: float) -> BackupFile | SqliteSnapshot
     if head == SQLITE_MAGIC:
         return SqliteSnapshot(path, busy_timeout=busy_timeout)
     raise BackupInvalidError(
-        f"{path} is no backup",
-        why="it is empty" if not head else "it is neither a backup of NovaCron's nor a SQLite file",
-        remedy="name a file that “novacron database backup” wrote, or a copy of a node's "
-        "novacron.db",
+        f"{path} is not a backup",
+        why="the file is empty"
+        if not head
+        else "the file is neither a NovaCron backup nor a SQLite database",
+        remedy="specify a file written by “novacron database backup”, or a copy of a node's novacron.db",
     )

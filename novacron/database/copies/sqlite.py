@@ -1,4 +1,4 @@
-"""An operator's work on the SQLite file of a node."""
+"""Administration of a node's SQLite database file."""
 
 from __future__ import annotations
 
@@ -94,11 +94,13 @@ class SqliteOperations(Operations):
 
     def _verify_log(self, done: Verification) -> None:
         if running_node(self._data):
-            done.notes.append("its log was not checked: a node runs, and writes to it")
-        # Asked again: a node may have started in between, and written.
+            done.notes.append(
+                "the write-ahead log was not checked: a running node is writing to it"
+            )
+        # Check again: a node may have started and written in between.
         elif (lost := count_lost_commits(self._path)) and not running_node(self._data):
-            what = f"its log is damaged: the last {lost} changes are lost"
-            remedy = "start the node: it keeps file and log as they are in the quarantine"
+            what = f"the write-ahead log is corrupt: the last {lost} changes are lost"
+            remedy = "start the node, which preserves the database file and its log in quarantine"
             done.findings.append(Finding(what, remedy))
 
     def revision(self) -> str:
@@ -114,7 +116,7 @@ class SqliteOperations(Operations):
                 check_owner(state, path, self._node_id)
                 if state.revision is None or state.revision == newest:
                     return Migrated(state.revision, newest, None)
-                # As at boot: a damaged file is neither worth a backup nor safe to change.
+                # As at boot: a corrupt file is neither worth a backup nor safe to change.
                 report("checking the database file")
                 check_pages(raw, path, full=False)
                 backup = make_backup(raw, path, state.revision, progress=report)
@@ -128,7 +130,7 @@ class SqliteOperations(Operations):
         return SqliteSnapshot(self._path, busy_timeout=self._settings.busy_timeout)
 
     def alone(self, what: str, *, force: bool) -> AbstractContextManager[None]:
-        """*force* changes nothing here: a node would go on writing to the file that was replaced."""
+        """Lock out the node, even with *force*: it would keep writing to the replaced file."""
         return stopped_node(self._data, what)
 
     def occupant(self) -> Occupant | None:
@@ -147,7 +149,7 @@ class SqliteOperations(Operations):
         return Occupant(revision, owner, rows, total_size(path), fault)
 
     def restore(self, snapshot: Snapshot, report: Report, *, keep: bool) -> Restored:
-        """The old file is kept in any case: it costs nothing until it is removed."""
+        """Restore *snapshot* into a new file. The old file is always retained."""
         return restore_file(
             snapshot, self._path, self._data, self._node_id, self._settings.busy_timeout, report
         )
@@ -155,18 +157,17 @@ class SqliteOperations(Operations):
     def _must_be_there(self) -> None:
         if not self._path.exists():
             raise DatabaseUnavailableError(
-                f"there is no database {self._path}",
+                f"database {self._path} does not exist",
                 why="the node has not booted yet, or the file was moved",
-                remedy="start the node, which makes one; or name the node's configuration with --config, "
-                "or the file with database.path",
+                remedy="start the node, which creates the database; or specify the node's configuration with --config, or the file with database.path",
                 key="database.path",
             )
 
 
 def running_node(data: DataDirectory) -> str | None:
-    """The process that holds the lock of *data*, or None.
+    """Describe the process that holds the lock on the data directory, or return None.
 
-    Read off the kernel's list: to try the lock would make a node that starts at this moment fail.
+    Reads /proc/locks: trying the lock could make a node that is just starting fail.
     """
     try:
         place = data.lock.stat()
@@ -183,7 +184,7 @@ def running_node(data: DataDirectory) -> str | None:
     except FileNotFoundError:
         return None
     except (OSError, ValueError, KeyError, TypeError):
-        return "its process is unknown"
+        return "unknown process"
 
 
 def _schema_findings(raw: sqlite3.Connection) -> list[Finding]:

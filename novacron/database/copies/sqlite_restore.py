@@ -1,7 +1,7 @@
-"""Puts another SQLite file in the place of a node's, keeping the one that was there.
+"""Replaces a node's SQLite file with a restored one, and retains the old file.
 
-A kill at any moment leaves the old database under its name or the new one, never a part of either,
-and never neither: :func:`~novacron.database.sqlite.startup.open_database` completes what is between.
+A kill at any moment leaves either the old or the new database complete;
+:func:`~novacron.database.sqlite.startup.open_database` finishes an interrupted swap.
 """
 
 from __future__ import annotations
@@ -42,19 +42,15 @@ from novacron.units import NodeId
 
 @contextmanager
 def stopped_node(data: DataDirectory, what: str) -> Iterator[None]:
-    """Hold the node's own lock, so that none runs or starts meanwhile.
+    """Hold the data directory's lock during the operation *what*, so that no node can start.
 
-    Args:
-      what: what cannot be done while it runs, for the message.
-
-    Raises:
-      DatabaseInUseError: a node runs on *data*.
+    Raises DatabaseInUseError if a node is running on *data*.
     """
     try:
         lock = DataDirectoryLock(data, f"“novacron database {what}”")
     except DataDirectoryBusyError as error:
         raise DatabaseInUseError(
-            f"cannot {what} the database while a node runs on it",
+            f"cannot {what} the database while a node is using it",
             why=f"{data.root} is in use: {error.why}",
             remedy="stop that node first (systemctl stop novacron)",
             key="system.data_dir",
@@ -73,14 +69,12 @@ def restore_file(
     busy_timeout: float,
     report: Report,
 ) -> Restored:
-    """Replace the database at *path* by a new one with everything in *snapshot*, migrated to the
-    newest revision and owned by *node_id*. Call within :func:`stopped_node`.
+    """Replace the database at *path* with *snapshot*, migrated and owned by *node_id*.
 
-    Raises:
-      DatabaseError: *snapshot* does not fit, or there is no space. What was at *path* is untouched.
+    Call within :func:`lock_out_node`. After a DatabaseError, the old database is untouched.
     """
     check_revision(snapshot)
-    # Where a link leads: renamed over, it would be gone, and the database on another disk.
+    # Follow symlinks: a rename would replace the link and put the database on another disk.
     path = path.resolve()
     temporary = path.with_name(f".{path.name}.restoring")
     with file_errors(path):
@@ -88,7 +82,7 @@ def restore_file(
         with temporary_database(temporary), mapped_errors(temporary):
             with closing(SqliteDestination(temporary, node_id, snapshot.revision)) as destination:
                 tables = load(snapshot, destination, report)
-                report("waiting for the disk", 1, 1)
+                report("syncing to disk", 1, 1)
                 destination.finish()
             with closing(open_reader(temporary)) as raw:
                 integrity.check_pages(raw, temporary, full=True)
@@ -97,11 +91,9 @@ def restore_file(
 
 
 def _exchange(ready: Path, path: Path, data: DataDirectory, busy_timeout: float) -> Path | None:
-    """Put *ready*, complete and durable, in the place of *path*; where what was there lies now.
+    """Move the synced file *ready* to *path*, and return where the old database is now.
 
-    Raises:
-      DatabaseTransientError: another process reads or writes *path*.
-      OSError: nothing was changed.
+    Raises DatabaseTransientError if *path* is in use, or OSError; nothing was changed then.
     """
     integrity.set_orphans_aside(path, data)
     if not path.exists():
@@ -111,8 +103,8 @@ def _exchange(ready: Path, path: Path, data: DataDirectory, busy_timeout: float)
         kept = _keep(path)
         overwrite(ready, path)
     else:
-        # File and log only together are what was found. Between the two renames nothing lies at
-        # *path*, and the next boot puts the replacement there.
+        # The old file and its log must be preserved together. Between the two renames *path* does
+        # not exist, and the next boot moves the replacement there.
         rename_durably(ready, replacement(path))
         kept = integrity.set_aside(path, data)
         rename_durably(replacement(path), path)
@@ -122,7 +114,7 @@ def _exchange(ready: Path, path: Path, data: DataDirectory, busy_timeout: float)
 
 
 def _fold(path: Path, busy_timeout: float) -> bool:
-    """Bring what is in the log of *path* into the file; False if the two are too damaged for it."""
+    """Checkpoint the write-ahead log into *path*; return False if they are too corrupt."""
     try:
         integrity.check_header(path)
         with explained(path), closing(open_writer(path)) as raw:
@@ -133,20 +125,20 @@ def _fold(path: Path, busy_timeout: float) -> bool:
     if busy:
         raise DatabaseTransientError(
             f"the database {path} is in use",
-            why="another process reads or writes it",
-            remedy=f"find it with “fuser {path}” and end it",
+            why="another process is reading or writing the file",
+            remedy=f"find the process with “fuser {path}” and stop it",
             key="database.path",
         )
     return log_size(path) == 0
 
 
 def _keep(path: Path) -> Path:
-    """A second name for the file at *path*, so that replacing it loses nothing."""
+    """Hard-link or copy *path* to a timestamped name, so that replacing it loses nothing."""
     kept = stamped_name(path.parent, f"{path.name}.replaced.")
     try:
         os.link(path, kept)
     except OSError:
-        # A file system without links.
+        # A file system without hard links.
         create_private(kept)
         shutil.copyfile(path, kept)
         sync_file(kept)

@@ -38,25 +38,18 @@ from novacron.units import NodeId
 ROWS_AT_ONCE: Final = 256
 
 _HIDDEN_GENERATED: Final = (2, 3)
-"""In ``table_xinfo``: a column that is computed, kept or not. Its value is not carried along."""
+"""The ``table_xinfo`` codes of generated columns, whose values are not copied."""
 
 
 class SqliteSnapshot:
-    """A SQLite database as it is at this moment, also while a node writes to it.
-
-    A read transaction: in WAL mode nobody waits for it, and what is committed meanwhile is not seen.
-    """
+    """A consistent read transaction on a SQLite database; in WAL mode it blocks no writer."""
 
     engine = "sqlite"
 
     def __init__(self, path: Path, *, busy_timeout: float) -> None:
-        """Open *path* and begin to read.
+        """Open *path* and begin reading, waiting up to *busy_timeout* seconds for a lock.
 
-        Args:
-          busy_timeout: seconds to wait for a lock that another process holds.
-
-        Raises:
-          DatabaseError: it is damaged, not NovaCron's, newer than the code, empty, or unreadable.
+        Raises DatabaseError if the file is corrupt, foreign, too new, empty or unreadable.
         """
         self.place = str(path)
         self._path = path
@@ -68,26 +61,22 @@ class SqliteSnapshot:
             if state.revision is None:
                 raise DatabaseSchemaError(
                     f"there is nothing to copy in {path}",
-                    why="it holds no tables",
-                    remedy="name the database of a node that has booted",
+                    why="the database has no tables",
+                    remedy="specify the database of a node that has booted",
                 )
             self.revision: str = state.revision
             self.owner = None if state.node_id is None else Owner("node", state.node_id)
             self.tables = sqlite_tables(self._raw)
 
     def verify(self, report: Report) -> None:
-        """Check every page, and every index against its table.
-
-        Raises:
-          DatabaseCorruptError: with the first findings.
-        """
+        """Check every page, and every index against its table. Raises DatabaseCorruptError."""
         report("checking the file")
         try:
             with explained(self._path):
                 check_pages(self._raw, self._path, full=True)
         except DatabaseCorruptError as error:
             raise DatabaseCorruptError(
-                error.what, why=error.why, remedy="take another file; this one stays as it is"
+                error.what, why=error.why, remedy="use another file; this one was left unchanged"
             ) from error
 
     def rows(self, table: Table) -> Iterator[Row]:
@@ -98,8 +87,10 @@ class SqliteSnapshot:
 
 
 class SqliteDestination:
-    """The empty file *path* with the schema of *revision*, to be filled by the loader. Raises SQLite's
-    own errors. Nothing reads the file before :meth:`finish` has returned; close it in any case."""
+    """A new SQLite file with the schema of *revision*, for the loader to fill.
+
+    Raises SQLite's own errors. Usable only after :meth:`finish`; always close it.
+    """
 
     def __init__(self, path: Path, node_id: NodeId, revision: str) -> None:
         self.place = str(path)
@@ -116,7 +107,7 @@ class SqliteDestination:
         self._raw.execute("BEGIN IMMEDIATE").close()
         tables = sqlite_tables(self._raw)
         for table in tables:
-            # A migration may have put rows into a table it made.
+            # A migration may have inserted rows into a table that it created.
             self._raw.execute(f"DELETE FROM {quoted(table.name)}").close()
         return tables
 
@@ -127,23 +118,23 @@ class SqliteDestination:
             self._raw.executemany(insert, rows).close()
         except sqlite3.IntegrityError as error:
             raise BackupInvalidError(
-                f"rows of {table.name} do not fit into the schema",
+                f"rows of {table.name} violate the schema",
                 why=str(error),
-                remedy="this backup was not made of a sound database; take another one",
+                remedy="the backup was taken from an inconsistent database; use another backup",
             ) from error
 
     def rows(self, table: Table) -> Iterator[Row]:
         return _rows(self._raw, table, self._path)
 
     def finish(self) -> None:
-        """Commit, migrate to the newest revision, note the owner, and wait for the disk."""
+        """Commit, migrate to the newest revision, record the owner, and sync to disk."""
         self._raw.commit()
         broken = self._raw.execute("PRAGMA foreign_key_check").fetchone()
         if broken is not None:
             raise BackupInvalidError(
-                f"rows of {broken[0]} refer to rows of {broken[2]} that are not there",
-                why="the backup was not made of a sound database",
-                remedy="take another one",
+                f"rows of {broken[0]} refer to missing rows of {broken[2]}",
+                why="the backup was taken from an inconsistent database",
+                remedy="use another backup",
             )
         if not self._newest:
             self.close()
@@ -159,7 +150,7 @@ class SqliteDestination:
 
 
 def sqlite_tables(raw: sqlite3.Connection) -> tuple[Table, ...]:
-    """Every table whose rows are carried along, from the schema itself."""
+    """Return the tables to copy, as the SQLite schema defines them."""
     names = [
         str(name)
         for (name,) in raw.execute("SELECT name FROM sqlite_schema WHERE type = 'table'")
@@ -181,7 +172,7 @@ def sqlite_tables(raw: sqlite3.Connection) -> tuple[Table, ...]:
 
 
 def affinity(declared: str) -> str:
-    """The kind of a column declared so (https://sqlite.org/datatype3.html, section 3.1)."""
+    """Return a declared column type's affinity (https://sqlite.org/datatype3.html, 3.1)."""
     declared = declared.upper()
     if "INT" in declared:
         return "integer"

@@ -15,38 +15,38 @@ from novacron.errors import ConflictError, DatabaseError, InvalidError
 from novacron.record import Record
 
 KINDS: Final = ("integer", "real", "text", "blob", "number")
-"""The declared types of columns. ``number`` is SQLite's own: whole or not."""
+"""The declared types of columns. ``number`` is SQLite's NUMERIC: integer or real."""
 
 OWNER_TABLES: Final = frozenset(("node_identity", "cluster_identity"))
-"""These name the owner. Their rows are not copied: a restored database belongs to the node that restores
-it, and the former owner stands in a backup's header."""
+"""These identify the owner and are not copied: a restored database belongs to the node that
+restores it, and the backup's header records the former owner."""
 
 STAMP_TABLE: Final = "alembic_version"
-"""The revision; written by the migrations that make the tables."""
+"""Holds the schema revision; written by the migrations."""
 
 _MODULUS: Final = 1 << 128
 
 
 class BackupInvalidError(DatabaseError, InvalidError):
-    """The file is no backup, or not all of what was written."""
+    """The file is not a backup, or is incomplete or corrupt."""
 
     code = "database.backup_invalid"
 
 
 class BackupExistsError(DatabaseError, ConflictError):
-    """A backup is never written over another file."""
+    """The backup's target file exists; it is never overwritten."""
 
     code = "database.backup_exists"
 
 
 class DatabaseInUseError(DatabaseError, ConflictError):
-    """A node runs on it."""
+    """A running node is using the database."""
 
     code = "database.in_use"
 
 
 class DatabaseNotEmptyError(DatabaseError, ConflictError):
-    """Something would be replaced, and nobody said that it may be."""
+    """The database has content, and replacing it was not confirmed."""
 
     code = "database.not_empty"
 
@@ -64,7 +64,7 @@ class Table(Record):
 
 
 class Owner(Record):
-    """The owner of a database: a node (its ID) or a cluster (the SHA-256 of its authority's key)."""
+    """The owner of a database: a node (its ID) or a cluster (the SHA-256 of its CA's key)."""
 
     kind: str
     """``node`` or ``cluster``."""
@@ -78,15 +78,15 @@ Row = Sequence[Any]
 
 
 class Report(Protocol):
-    """Receives the progress at every batch; it must be quick."""
+    """A progress callback, called for every batch; it must be quick."""
 
     def __call__(self, step: str, rows: int = 0, total: int = 0, size: int = 0, /) -> None:
-        """*step*: what is being done; *rows* of *total* are; *size*: bytes written or read."""
+        """Report that *step* has done *rows* of *total* rows and *size* bytes."""
         ...
 
 
 class Snapshot(Protocol):
-    """A database as it was at one moment. Its opener calls :meth:`close`."""
+    """A point-in-time view of a database. The caller must :meth:`close` it."""
 
     place: str
     """For messages."""
@@ -94,40 +94,38 @@ class Snapshot(Protocol):
     revision: str
     owner: Owner | None
     tables: tuple[Table, ...]
-    """Without the owner's and the revision's; what others refer to comes first."""
+    """Excludes the owner and revision tables; referenced tables come first."""
 
     def rows(self, table: Table) -> Iterator[Row]:
-        """All rows of *table*. Tables are read one after the other, in the order of
-        :attr:`tables`, each to its end."""
+        """Yield all rows of *table*. Read each table to its end, in the order of :attr:`tables`."""
         ...
 
     def close(self) -> None: ...
 
 
 class Destination(Protocol):
-    """A database that is being filled. Nothing of it is seen by anybody until it is committed."""
+    """A database being loaded. Nothing is visible to others until it is committed."""
 
     place: str
 
     def prepare(self) -> tuple[Table, ...]:
-        """The empty tables, of the snapshot's revision."""
+        """Create and return the empty tables of the snapshot's revision."""
         ...
 
     def load(self, table: Table, rows: Iterable[Row]) -> None:
-        """Add *rows* to the table of that name, columns in the order of *table*."""
+        """Insert *rows*, whose columns are in the order of *table*."""
         ...
 
     def rows(self, table: Table) -> Iterator[Row]:
-        """The rows that were added, in the columns of *table*."""
+        """Read back the inserted rows, with the columns of *table*."""
         ...
 
 
 class Sum:
-    """Count and checksum of rows in whatever order: engines sort text differently.
+    """An order-independent count and checksum of rows, since engines sort text differently.
 
-    The sum modulo 2^128 of the rows' BLAKE2b hashes (a multiset hash, as of Bellare and Micciancio,
-    "A New Paradigm for Collision-Free Hashing", 1997). It is against loss and damage, not against
-    people.
+    The sum modulo 2^128 of the rows' BLAKE2b hashes (a multiset hash: Bellare and Micciancio, "A
+    New Paradigm for Collision-Free Hashing", 1997). It detects corruption, not tampering.
     """
 
     __slots__ = ("_kinds", "_pack", "rows", "value")
@@ -150,13 +148,12 @@ class Sum:
 
 
 def alike(value: Any, kind: str) -> Any:
-    """*value* as either engine would return it from a column of *kind*: SQLite keeps a whole number
-    in a column of reals as it was given."""
+    """Normalise *value* for a column of *kind*, so that both engines yield the same checksum."""
     if kind == "real" and isinstance(value, int):
         return float(value)
     if isinstance(value, float):
         if value == 0.0:
-            # -0.0 and 0.0 are equal to a database, which may keep either.
+            # -0.0 and 0.0 are equal to a database, which may store either.
             return 0.0
         if kind in ("integer", "number") and value.is_integer() and abs(value) < 2**63:
             return int(value)
@@ -164,11 +161,7 @@ def alike(value: Any, kind: str) -> Any:
 
 
 def ordered(tables: Iterable[Table], refers: Mapping[str, Iterable[str]]) -> tuple[Table, ...]:
-    """*tables*, each after those it *refers* to, otherwise by name.
-
-    Raises:
-      BackupInvalidError: they refer to each other in a circle.
-    """
+    """Sort *tables* so that referenced ones come first. Raises BackupInvalidError on a cycle."""
     left = {table.name: table for table in sorted(tables)}
     found: list[Table] = []
     while left:
@@ -179,8 +172,8 @@ def ordered(tables: Iterable[Table], refers: Mapping[str, Iterable[str]]) -> tup
         ]
         if not ready:
             raise BackupInvalidError(
-                "the tables cannot be put in an order",
-                why="they refer to each other in a circle: " + ", ".join(sorted(left)),
+                "cannot order the tables by their foreign keys",
+                why="the references form a cycle: " + ", ".join(sorted(left)),
                 remedy="this is a defect in NovaCron; report it with this message",
             )
         found += [left.pop(name) for name in ready]
@@ -188,7 +181,7 @@ def ordered(tables: Iterable[Table], refers: Mapping[str, Iterable[str]]) -> tup
 
 
 def quoted(name: str) -> str:
-    """*name* as an identifier, in both engines."""
+    """Quote *name* as an SQL identifier for both engines."""
     return '"' + name.replace('"', '""') + '"'
 
 
@@ -198,19 +191,19 @@ def column_list(table: Table) -> str:
 
 @contextmanager
 def read_errors(path: Path) -> Iterator[None]:
-    """Map an OSError in the block, which reads a file that the operator named."""
+    """Convert an OSError from reading *path* into DatabaseUnavailableError."""
     try:
         yield
     except OSError as error:
         raise DatabaseUnavailableError(
             f"cannot read {path}",
             why=error.strerror or type(error).__name__,
-            remedy="name a file that is there and that you may read",
+            remedy="specify an existing file that you may read",
         ) from error
 
 
 def describe(snapshot: Snapshot) -> dict[str, Any]:
-    """The fields that the commands' documents have about a database or a backup."""
+    """Return the JSON fields that describe a database or a backup in command output."""
     return {
         "engine": snapshot.engine,
         "revision": snapshot.revision,
