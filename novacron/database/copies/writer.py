@@ -1,4 +1,4 @@
-"""Writes a backup file: whole under its name, or not there at all."""
+"""Writes a backup file atomically: it appears complete or not at all."""
 
 from __future__ import annotations
 
@@ -38,8 +38,7 @@ from novacron.errors import DatabaseError
 from novacron.record import Record
 
 LEVEL = 3
-"""Zstandard's default: at 300 MB/s a core it is faster than rows come, and higher levels save some
-percent only."""
+"""The default: at 300 MB/s per core it outpaces the rows, and higher levels gain little."""
 
 
 class Backup(Record):
@@ -50,19 +49,16 @@ class Backup(Record):
     size: int
     """Bytes."""
     sha256: str
-    """The checksum at its end, over everything before it."""
+    """The checksum at the end of the file, over everything before it."""
 
 
 def write_backup(snapshot: Snapshot, path: Path, version: str, report: Report) -> Backup:
-    """Write everything in *snapshot* to the new file *path*, mode 0600, in bounded memory.
-
-    Returns when the file and its name are on the disk. Killed before, it leaves nothing under
-    *path*.
+    """Write *snapshot* atomically and durably to the new file *path* (0600), in bounded memory.
 
     Raises:
-      BackupExistsError: *path* is there; it is never replaced.
-      DatabaseFullError: no space is left for it; nothing stays.
-      DatabaseError: it cannot be written, or *snapshot* cannot be read.
+      BackupExistsError: *path* exists; it is never replaced.
+      DatabaseFullError: the file system is full; no partial file remains.
+      DatabaseError: the file cannot be written, or *snapshot* cannot be read.
     """
     header = Header(
         version,
@@ -75,7 +71,7 @@ def write_backup(snapshot: Snapshot, path: Path, version: str, report: Report) -
     try:
         with _new_file(path) as file:
             digest = _write(snapshot, header, file, report)
-            report("waiting for the disk", header.rows, header.rows, file.tell())
+            report("syncing to disk", header.rows, header.rows, file.tell())
             file.flush()
             os.fsync(file.fileno())
             size = file.tell()
@@ -108,7 +104,7 @@ def _write(snapshot: Snapshot, header: Header, file: BinaryIO, report: Report) -
             raise BackupInvalidError(
                 f"the backup of {snapshot.place} would not be consistent",
                 why=f"{table.name} had {table.rows} rows and now has {count}",
-                remedy="make it again; if this comes again, report it with this message",
+                remedy="create the backup again; if this recurs, report it with this message",
             )
         done += count
     put(LENGTH.pack(0))
@@ -117,7 +113,7 @@ def _write(snapshot: Snapshot, header: Header, file: BinaryIO, report: Report) -
 
 
 def _batches(index: int, table: Table, rows: Iterator[Row]) -> Iterator[tuple[bytes, int]]:
-    """The content of frames, each with the number of its rows."""
+    """Pack *rows* into frames; yield each frame's content and row count."""
     packer = msgpack.Packer(autoreset=True)
     parts: list[bytes] = []
     size = 0
@@ -132,7 +128,7 @@ def _batches(index: int, table: Table, rows: Iterator[Row]) -> Iterator[tuple[by
         except UnicodeEncodeError as error:
             raise _unfit(table, "text that is not UTF-8") from error
         if len(packed) > MAX_CONTENT // 2:
-            raise _unfit(table, f"{len(packed)} bytes, more than the format takes")
+            raise _unfit(table, f"{len(packed)} bytes, more than the format allows")
         if parts and (size + len(packed) > BATCH_BYTES or len(parts) == MAX_ITEMS):
             yield content(), len(parts)
             parts, size = [], 0
@@ -144,18 +140,14 @@ def _batches(index: int, table: Table, rows: Iterator[Row]) -> Iterator[tuple[by
 
 def _unfit(table: Table, why: str) -> BackupInvalidError:
     return BackupInvalidError(
-        f"a row of {table.name} cannot be put into a backup",
-        why=f"it holds {why}",
-        remedy="see novacron database verify",
+        f"cannot back up a row of {table.name}",
+        why=f"the row contains {why}",
+        remedy="run novacron database verify",
     )
 
 
 def unused_name(directory: Path, stem: str) -> Path:
-    """A name for a backup made now in *directory*, which is made if it is not there.
-
-    Raises:
-      DatabaseError: the directory cannot be made.
-    """
+    """Return a new timestamped backup path, creating *directory*. Raises DatabaseError."""
     try:
         make_directory(directory)
     except OSError as error:
@@ -165,18 +157,18 @@ def unused_name(directory: Path, stem: str) -> Path:
 
 @contextmanager
 def _new_file(path: Path) -> Iterator[BinaryIO]:
-    """A file without a name, which becomes *path* when the block is left without an error."""
+    """Yield an unnamed file that becomes *path* if the block completes without an error."""
     if os.path.lexists(path):
         raise _exists(path)
     descriptor, temporary = _open(path)
     try:
         with os.fdopen(descriptor, "wb", closefd=False) as file:
             yield file
-        # link() and not rename(): it does not replace what somebody put there meanwhile.
+        # link(), unlike rename(), does not replace a file that appeared meanwhile.
         try:
             if temporary is None:
-                # Python follows the link in /proc only where a directory is given too, which an
-                # absolute path makes nothing of.
+                # Python follows the /proc link only if a directory descriptor is passed, which an
+                # absolute path ignores.
                 os.link(f"/proc/self/fd/{descriptor}", path, src_dir_fd=descriptor)
             else:
                 os.link(temporary, path)
@@ -185,7 +177,7 @@ def _new_file(path: Path) -> Iterator[BinaryIO]:
         except OSError as error:
             if temporary is None or error.errno not in (errno.EPERM, errno.EOPNOTSUPP):
                 raise
-            # A file system without links (FAT on a stick).
+            # A file system without hard links, such as FAT.
             os.rename(temporary, path)
         fsync_directory(path.parent)
     finally:
@@ -196,7 +188,7 @@ def _new_file(path: Path) -> Iterator[BinaryIO]:
 
 
 def _open(path: Path) -> tuple[int, Path | None]:
-    """A descriptor, and the temporary name where the file system cannot do without one."""
+    """Open an unnamed file beside *path*, or a named temporary one if that is unsupported."""
     try:
         return os.open(path.parent, os.O_WRONLY | os.O_TMPFILE | os.O_CLOEXEC, 0o600), None
     except OSError as error:
@@ -211,13 +203,13 @@ def _exists(path: Path) -> BackupExistsError:
     if path.is_dir():
         return BackupExistsError(
             f"cannot write the backup {path}",
-            why="that is a directory",
-            remedy="name a file in it that does not exist",
+            why="the path is a directory",
+            remedy="specify a new file in that directory",
         )
     return BackupExistsError(
         f"cannot write the backup {path}",
-        why="there is a file of that name, and backups are never replaced",
-        remedy="name another file, or move that one away",
+        why="the file exists, and backups never overwrite a file",
+        remedy="specify another file, or move the existing one",
     )
 
 
@@ -225,11 +217,11 @@ def _unwritable(error: OSError, path: Path) -> DatabaseError:
     if error.errno in (errno.ENOSPC, errno.EDQUOT, errno.EFBIG):
         return DatabaseFullError(
             f"the backup {path} cannot be written",
-            why="no space is left on its file system, or a quota is used up; nothing of it stays",
-            remedy="free space there, or name a file on another file system",
+            why="the file system is full or a quota is exceeded; no partial file remains",
+            remedy="free some space, or specify a file on another file system",
         )
     return DatabaseUnavailableError(
         f"the backup {path} cannot be written",
         why=error.strerror or type(error).__name__,
-        remedy="name a file in a directory that is there and that you may write to",
+        remedy="specify a file in an existing directory that you may write to",
     )
