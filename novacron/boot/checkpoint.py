@@ -1,8 +1,9 @@
-"""The five durable checkpoints of a boot, and what the next boot reads from the last one.
+"""The five durable boot checkpoints, and crash detection from the latest one.
 
-``boot/checkpoint.json`` holds the newest checkpoint: which boot, which of the five, the validated
-configuration's digest and a copy of it, what was started, and the undo steps pending. A clean stop
-writes a sixth name, ``stopped``, over it. Whatever else the next boot finds there was a crash.
+``boot/checkpoint.json`` holds the latest checkpoint: the boot id, the checkpoint name, the
+validated configuration and its digest, the started components, and the pending undo steps. A clean
+stop overwrites it with ``stopped``, and a rollback with ``rolled_back``; any other name means a
+crash.
 """
 
 from __future__ import annotations
@@ -35,19 +36,16 @@ AFTER_PHASE = {
 CHECKPOINTS = (INIT_START, *AFTER_PHASE.values())
 
 _MEANING = {
-    "checkpoint.json": "How the last run ended is not known; if it crashed, look whether it left "
-    "something behind",
-    "undo.journal": "What could be read of it is undone; look whether the last run left something "
-    "behind",
-    "last-known-good.json": "There is nothing for --last-known-good until this boot is READY",
+    "checkpoint.json": "It is unknown whether the last run crashed; check for leftover resources",
+    "undo.journal": "The readable steps are undone; check for resources left over from the last run",
+    "last-known-good.json": "--last-known-good is unavailable until this boot is READY",
 }
-"""What the loss of each file means to an operator."""
 _MAKE_ROOM = "free some space in the data directory, or make it writable"
 ENDINGS = (STOPPED, ROLLED_BACK)
 
 
 class StateWriteError(BootError, TransientError):
-    """The boot's own state cannot be written; retryable because space may be freed."""
+    """The boot state cannot be written; retryable, because space may be freed."""
 
     code = "boot.state_write"
 
@@ -63,12 +61,11 @@ def writing(what: str, *, remedy: str) -> Iterator[None]:
 
 
 class BootState:
-    """Everything the boot keeps in ``DataDirectory.boot``, apart from the reports.
+    """The checkpoint, undo journal and last known good configuration in ``DataDirectory.boot``.
 
-    The data directory must be locked by this process. All methods block on the disk.
-    ``quarantined`` names the files that could not be believed and where they lie now.
-
-    Raises (from the constructor) StateWriteError: a file cannot be read or set aside.
+    This process must hold the data directory lock. All methods block. ``quarantined`` holds
+    warnings about corrupt files. The constructor raises StateWriteError if a file cannot be read or
+    quarantined.
     """
 
     def __init__(self, data: DataDirectory, boot_id: str) -> None:
@@ -78,11 +75,11 @@ class BootState:
         self._journal_path = data.boot / "undo.journal"
         self._known_good_path = data.boot / "last-known-good.json"
         self._described: tuple[str, JsonObject] = ("", {})
-        """Digest and values of the configuration that runs."""
+        """The digest and values of the running configuration."""
         self._remembering = threading.Lock()
         self.lock = trio.Semaphore(1, max_value=1)
-        """Held by the task that writes a checkpoint or changes the journal: a step recorded while a
-        checkpoint is being written would belong to neither side of it."""
+        """Serializes checkpoints and journal changes, so each step is before or after a checkpoint.
+        """
         self.quarantined: list[str] = []
         self.previous = self._read(self._checkpoint_path, _check_checkpoint)
         self._known_good = self._read(self._known_good_path, _check_known_good)
@@ -92,23 +89,23 @@ class BootState:
 
     @property
     def stopped_in_order(self) -> bool:
-        """Whether the newest checkpoint says that the last process ended by itself."""
+        """Whether the previous process ended with a clean stop or rollback."""
         return self.previous is not None and self.previous["checkpoint"] in ENDINGS
 
     def describe_configuration(self, digest: str, configuration: JsonObject) -> None:
-        """Set the configuration that the following checkpoints hold."""
+        """Set the configuration to store in subsequent checkpoints."""
         self._described = (digest, configuration)
 
     def write_checkpoint(self, name: str, started: Sequence[str]) -> None:
-        """Make *name* the newest checkpoint and the steps before it permanent, but for those until
-        the stop. At an ending, what is still pending could not be undone, and stays pending.
+        """Write the checkpoint *name*, committing all undo steps except the ``until_stop`` ones.
 
-        Raises StateWriteError; the previous checkpoint stays valid then.
+        At a final checkpoint, steps that could not be undone stay pending. On StateWriteError, the
+        previous checkpoint stays valid.
         """
         pending = [step for step in self.journal.pending if step.until_stop or name in ENDINGS]
         digest, configuration = self._described
         with writing(
-            f"checkpoint {name} cannot be written to {self._checkpoint_path}", remedy=_MAKE_ROOM
+            f"cannot write checkpoint {name} to {self._checkpoint_path}", remedy=_MAKE_ROOM
         ):
             write_sealed(
                 self._checkpoint_path,
@@ -127,30 +124,27 @@ class BootState:
                 self.journal.compact()
 
     def remember_known_good(self) -> None:
-        """Keep this configuration for ``--last-known-good``; writes only when it changed.
-
-        Raises StateWriteError.
-        """
-        # A reload right after READY remembers while the boot does: the last to write has to have the
-        # newer one.
+        """Save the configuration for ``--last-known-good`` if it changed. Raises StateWriteError."""
+        # A reload right after READY can race with the boot; the last writer must have the newer
+        # configuration.
         with self._remembering:
             digest, configuration = self._described
             if self._known_good is not None and self._known_good["digest"] == digest:
                 return
             body = {"boot_id": self._boot_id, "digest": digest, "configuration": configuration}
             with writing(
-                f"the last known good configuration cannot be written to {self._known_good_path}",
+                f"cannot write the last known good configuration to {self._known_good_path}",
                 remedy=_MAKE_ROOM,
             ):
                 write_sealed(self._known_good_path, body)
             self._known_good = body
 
     def known_good(self) -> JsonObject | None:
-        """``{"boot_id", "digest", "configuration"}`` of the newest boot that became READY."""
+        """Return ``{"boot_id", "digest", "configuration"}`` of the latest boot that reached READY."""
         return self._known_good
 
     def differs_from_known_good(self) -> bool:
-        """Whether another configuration than this one became READY before."""
+        """Return whether the configuration differs from the last known good one."""
         return self._known_good is not None and self._known_good["digest"] != self._described[0]
 
     def close(self) -> None:
@@ -178,7 +172,8 @@ class BootState:
         try:
             journal = UndoJournal(self._journal_path, mark, pending)
             if journal.damage is not None:
-                # A copy: a crash before the repair must find what is left of it again.
+                # Quarantine a copy: after a crash before the repair, the original must still be
+                # there.
                 copy = self._data.quarantine_copy(self._journal_path)
                 self._note_damage(self._journal_path, journal.damage, copy)
                 journal.repair()
@@ -186,17 +181,16 @@ class BootState:
             raise _unusable(self._journal_path, exc) from exc
         before = _written_in(previous)
         if before is not None and before != self._data.root:
-            # Moved, or the copy of another node's, which may be running.
+            # The directory was moved, or copied from a node that may still be running.
             for step in journal.relocate(before, self._data.root):
                 self.quarantined.append(
-                    f"{step.kind} of {step.component} was not undone: it is outside of the data directory, "
-                    f"which was {before} and may be another node's. Undo it by hand if that node is gone"
+                    f"{step.kind} of {step.component} was not undone: it is outside the data directory, which was {before} and may belong to another node. Undo it manually if that node no longer exists"
                 )
         return journal
 
     def _note_damage(self, path: Path, why: str, target: Path) -> None:
         self.quarantined.append(
-            f"{path.name} was damaged ({why}); it lies in {target} now. {_MEANING[path.name]}"
+            f"{path.name} was corrupt ({why}) and has been moved to {target}. {_MEANING[path.name]}"
         )
 
 
@@ -205,8 +199,7 @@ def _mark(boot_id: str, name: str) -> str:
 
 
 def _written_in(checkpoint: JsonObject | None) -> Path | None:
-    """The data directory that a checkpoint is of, as far as it says: one of an earlier version does
-    where the configuration named it."""
+    """Return the data directory recorded in a checkpoint; older ones have it in their config."""
     if checkpoint is None:
         return None
     found = checkpoint.get("data_directory")
@@ -218,29 +211,29 @@ def _written_in(checkpoint: JsonObject | None) -> Path | None:
 
 def _check_checkpoint(body: JsonObject) -> None:
     if not isinstance(body.get("boot_id"), str) or not isinstance(body.get("checkpoint"), str):
-        raise DamagedFileError("it names no checkpoint")
+        raise DamagedFileError("the boot id or checkpoint name is missing")
     pending = body.get("owed")
     if not isinstance(pending, list):
-        raise DamagedFileError("it lists no undo steps")
+        raise DamagedFileError("the list of undo steps is missing")
     for step in pending:
         UndoStep.from_json(step)
 
 
 def _check_known_good(body: JsonObject) -> None:
     if not isinstance(body.get("digest"), str) or not isinstance(body.get("configuration"), dict):
-        raise DamagedFileError("it holds no configuration")
+        raise DamagedFileError("the configuration is missing")
 
 
 def _unusable(path: Path, exc: OSError) -> StateWriteError:
-    # What is in the way may be the quarantine the file was to be moved to.
+    # The failing path may be the quarantine directory rather than the file.
     place = os.fsdecode(exc.filename) if exc.filename else str(path)
-    remedy = "make it readable and writable for this user"
+    remedy = "make the file readable and writable by this user"
     if exc.errno in (errno.EISDIR, errno.EEXIST, errno.ENOTDIR):
-        remedy = f"move {place} away, which is not what the node put there"
+        remedy = f"move {place} elsewhere; the node did not create it"
     elif exc.errno in (errno.ENOSPC, errno.EDQUOT):
         remedy = "free some space in the data directory"
     return StateWriteError(
-        f"the boot state {path} cannot be used",
+        f"cannot use the boot state {path}",
         why=exc.strerror or str(exc),
         remedy=remedy,
         key="system.data_dir",

@@ -1,4 +1,4 @@
-"""Mermaid diagrams of a registry, for the documentation. Pure."""
+"""Mermaid diagrams of the component registry, for the documentation."""
 
 from __future__ import annotations
 
@@ -10,8 +10,7 @@ from novacron.boot.registry import PHASES, Definition, phase_edges
 
 
 def dependency_graph(definitions: Sequence[Definition]) -> str:
-    """A flowchart: an arrow from each component to what must be settled before it; dotted for an
-    optional dependency; one box a phase."""
+    """Return a Mermaid flowchart of component dependencies by phase; optional ones are dotted."""
     lines = ["flowchart LR"]
     for phase in PHASES:
         lines.append(f"  subgraph {phase}")
@@ -29,7 +28,7 @@ def dependency_graph(definitions: Sequence[Definition]) -> str:
 
 
 def boot_sequence(definitions: Sequence[Definition]) -> str:
-    """A sequence diagram: the engine, the checkpoints, and which components start together."""
+    """Return a Mermaid sequence diagram of the boot's phases, components and checkpoints."""
     lines = ["sequenceDiagram", "  participant E as engine", "  participant D as disk"]
     lines.append(f"  E->>D: checkpoint {INIT_START}")
     for phase in PHASES:

@@ -1,6 +1,7 @@
 """The boot engine: four phases under cancel scopes, checkpoints, READY, supervision, stop.
 
-It knows no concrete component. Build it from definitions and options, and ``await run()``.
+It is independent of concrete components. Build it from definitions and options, and ``await
+run()``.
 """
 
 from __future__ import annotations
@@ -45,23 +46,23 @@ from novacron.component import (
 _log = logging.getLogger("novacron.boot")
 
 REMEMBER_DEADLINE = 5.0
-"""Seconds a stop waits for the boot's report to be kept; a disk that hangs must not hold it up."""
+"""How long a stop waits for the boot report to be saved, in case the disk hangs."""
 
 SaveReport = Callable[[JsonObject], str | None]
-"""Keeps a report durably and returns where, or None; blocks on the disk."""
+"""Durably saves a report and returns its path, or None. Blocks."""
 
 
 class Engine:
     """Boots, supervises and stops one node.
 
     Args:
-      definitions: from :func:`novacron.boot.registry.construct`.
-      view: the object the components were given as their :class:`NodeView`.
-      publish: called synchronously with every event.
-      state: durable boot state; None (benches, tests) keeps nothing.
-      elapsed: seconds since the kernel started this process.
-      hard_exit: ends the process at once; called when tasks that ignore cancellation are left
-        after the force deadline.
+      definitions: From :func:`novacron.boot.registry.construct`.
+      view: The components' :class:`NodeView`.
+      publish: Called synchronously with every event.
+      state: The durable boot state; None (benchmarks, tests) persists nothing.
+      elapsed: Returns the seconds since process start.
+      hard_exit: Exits immediately; called if tasks still ignore cancellation after the force
+        deadline.
     """
 
     def __init__(
@@ -102,27 +103,27 @@ class Engine:
         self._forced = False
         self._code = exits.OK
 
-    # --- asked from outside -------------------------------------------------------------------
+    # --- public interface ---------------------------------------------------------------------
 
     def request_stop(self, reason: str) -> None:
-        """Stop in order; during the boot, roll back. A second call changes nothing."""
+        """Request an orderly stop, or a rollback during the boot (idempotent)."""
         if self._stop_reason is None:
             self._stop_reason = reason
             self._stop_wanted.set()
             self._give_up_boot()
 
     def request_force(self) -> None:
-        """Skip what is left of draining and cleaning up."""
+        """Force the stop, skipping the rest of draining and cleanup."""
         self._forced = True
         self._drain_scope.cancel()
         self._cleanup_scope.cancel()
 
     async def run(self) -> int:
-        """Returns the exit status once everything has ended. Cancelling it stops in order too."""
+        """Run the node until it stops, and return the exit status. Cancellation stops it cleanly."""
         self.runtime.origin = trio.current_time() - self._elapsed()
         async with trio.open_nursery() as outer:
             outer.start_soon(self._stop_when_cancelled)
-            # Components must not see a cancellation from outside before their turn to stop.
+            # Shield components from outside cancellation, so that they stop in order.
             with trio.CancelScope(shield=True):
                 async with trio.open_nursery() as root:
                     self.runtime.root = root
@@ -141,7 +142,7 @@ class Engine:
     async def _run_node(self, root: trio.Nursery) -> int:
         await self._boot()
         if self.view.failure is None and self._stop_reason is None:
-            # From here on a loss is handled, not a failure of the boot.
+            # From here on, the supervisor handles a failed component.
             await root.start(self._supervise)
             if self.view.failure is None:
                 await self._announce()
@@ -177,7 +178,7 @@ class Engine:
                 self._fail(None, exc)
 
     async def _recover(self) -> None:
-        """Undo what a crashed boot or run left behind."""
+        """Roll back the changes left by a crashed boot or run."""
         if self._state is None:
             return
         for text in self._state.quarantined:
@@ -196,19 +197,19 @@ class Engine:
         }
         if failed:
             raise UndoFailedError(
-                "what the previous run left behind cannot be undone",
+                "cannot roll back the changes of the previous run",
                 why="; ".join(f"{f['component']}: {f['what']}" for f in failed),
-                remedy="repair it by hand, or boot once with the version that made it",
+                remedy="clean up manually, or boot once with the version that made the changes",
                 key="system.data_dir",
             )
         if crashed:
-            _log.warning("the previous run ended without a stop", extra=self.view.recovered)
+            _log.warning("the previous run did not shut down cleanly", extra=self.view.recovered)
 
     async def _checkpoint(self, name: str) -> None:
-        """Have *name* written while the boot goes on; a failure to write it fails the boot.
+        """Write the checkpoint *name* in the background; a write failure fails the boot.
 
-        The next checkpoint, and every undo step, waits until this one is durable: a step that is
-        recorded in one phase must not be taken for one of the phase before.
+        The next checkpoint and all undo steps wait until it is durable, so that no step is
+        attributed to the previous phase.
         """
         if self._state is not None:
             await self._state.lock.acquire()
@@ -223,7 +224,7 @@ class Engine:
             state.lock.release()
 
     async def _final_checkpoint(self, name: str) -> None:
-        """Return when *name* is durable. Raises StateWriteError."""
+        """Write the checkpoint *name* and wait until it is durable. Raises StateWriteError."""
         if self._state is not None:
             async with self._state.lock:
                 await self._write_checkpoint(self._state, name)
@@ -257,7 +258,7 @@ class Engine:
             with trio.CancelScope(deadline=deadline) as scope:
                 await run.done.wait()
             if scope.cancelled_caught:
-                # Starts have this deadline too; what they need now is time to shut down.
+                # Startups share this deadline; allow them time to shut down.
                 with trio.move_on_after(run.longest_stop + 0.5):
                     await run.done.wait()
                 run.expire()
@@ -269,7 +270,7 @@ class Engine:
             self._publish(events.PhaseFinished(phase, self.runtime.at(), entry["outcome"]))
 
     def _fail(self, unit: Unit | None, error: BaseException) -> None:
-        """A critical unit cannot serve, or the engine itself failed: give the boot up."""
+        """Abort the boot because a critical unit or the engine itself failed."""
         if self.view.failure is None:
             self.view.fail(unit, error, self.runtime.at())
             self._give_up_boot()
@@ -328,7 +329,8 @@ class Engine:
                     nursery.start_soon(self.monitor.run)
 
     async def _remember_boot(self, report: JsonObject) -> None:
-        """Keep the report and the configuration. READY does not wait for this, the stop does."""
+        """Save the boot report and known good configuration. Shutdown waits for this; READY does
+        not."""
         try:
             await self._keep_report(report)
             if self._state is not None:
@@ -339,7 +341,7 @@ class Engine:
             self._remembered.set()
 
     async def _after_restore(self, unit: Unit) -> None:
-        """*unit* is back: look at it before saying that all is well, and say where it is now."""
+        """Check the health of a restored *unit*, then announce the node's addresses again."""
         await self.monitor.check(unit, HealthDepth.DEEP, fresh=True)
         for announcer in self.runtime.units.values():
             if announcer.serving and isinstance(announcer.component, Announcer):
@@ -347,7 +349,10 @@ class Engine:
                     with trio.fail_after(REMEMBER_DEADLINE):
                         await announcer.component.announce()
                 except Exception:
-                    _log.exception("not announced anew", extra={"component": announcer.name})
+                    _log.exception(
+                        "cannot re-announce the node after a component restart",
+                        extra={"component": announcer.name},
+                    )
 
     async def _keep_report(self, report: JsonObject) -> str | None:
         if self._save_report is None:
@@ -355,7 +360,7 @@ class Engine:
         try:
             return await trio.to_thread.run_sync(self._save_report, report)
         except OSError as exc:
-            self.view.warn(f"the boot report was not kept: {exc}")
+            self.view.warn(f"cannot save the boot report: {exc}")
             return None
 
     def _stop_failed(self, reason: str) -> None:
@@ -388,7 +393,7 @@ class Engine:
         self.view.stage = NodeState.FAILED if failure else NodeState.STOPPING
         self._publish(events.RollbackStarted(reason, began))
         self.runtime.on_lost = lambda unit, error: None
-        # A signal during the rollback must find the scopes below, not the boot's.
+        # A signal during the rollback must act on the scopes below, not on the boot's.
         self._stop_reason = self._stop_reason or reason
         stopped, failures = await self._take_down(reason)
         undone, undo_failures = await self._undo_pending(ROLLED_BACK)
@@ -405,10 +410,7 @@ class Engine:
             await self._keep_report(self.view.report())
             return self._code
         if self._state is not None and self._state.differs_from_known_good():
-            hint = (
-                "if the cause is in the configuration, which has changed since the last "
-                "boot that became READY: --last-known-good boots that one"
-            )
+            hint = "the configuration has changed since the last successful boot; if that is the cause, boot with --last-known-good"
             failure["remedy"] = f"{failure['remedy']}; {hint}" if failure["remedy"] else hint
         path = await self._keep_report(self.view.report())
         _log.error("boot failed: %s", failure["what"], extra={"failure": failure, "shown": True})
@@ -416,7 +418,7 @@ class Engine:
         return exits.FAILED
 
     async def _take_down(self, reason: str) -> tuple[list[str], list[JsonObject]]:
-        """Stop everything in reverse; names in order, and what went wrong."""
+        """Stop all components in reverse order; return the stopped names and any failures."""
         stop = OrderedStop(self.runtime, reason)
         if not self._forced:
             self._cleanup_scope.deadline = trio.current_time() + self._options.stop.cleanup
@@ -440,8 +442,8 @@ class Engine:
         return stop.stopped, failures
 
     async def _abandon(self, left: Sequence[Unit]) -> None:
-        """Tasks that ignore cancellation would keep Trio from ending: end the process."""
-        _log.critical("components that do not stop: %s", ", ".join(unit.name for unit in left))
+        """Exit the process, because tasks that ignore cancellation would block Trio forever."""
+        _log.critical("components failed to stop: %s", ", ".join(unit.name for unit in left))
         await self._undo_pending(ROLLED_BACK if self.view.ready_seconds is None else STOPPED)
         await self._keep_report(self.view.report())
         self._publish(events.NodeStopped(self.runtime.at(), self._code))
@@ -460,8 +462,7 @@ class Engine:
 
 
 async def _wait_for_external_services(runtime: Runtime, monitor: HealthMonitor) -> None:
-    """Return when no component misses a service that others start, such as a database server. There is
-    no deadline: giving up would bring it no nearer."""
+    """Wait, without a deadline, for external services that components need, such as a database."""
     serving = [unit for unit in runtime.units.values() if unit.serving]
     waiting = [
         (unit, unit.component.complete)
@@ -474,5 +475,5 @@ async def _wait_for_external_services(runtime: Runtime, monitor: HealthMonitor) 
                 await unit.component.announce()
     for unit, complete in waiting:
         await complete.wait()
-        # It was looked at while something was missing.
+        # The last health check ran while the service was missing.
         await monitor.check(unit, HealthDepth.DEEP, fresh=True)

@@ -14,23 +14,23 @@ from novacron.record import Record
 
 
 class Event(Record):
-    """Root of all events. ``kind`` is the stable name in JSON lines."""
+    """The base class of boot events. ``kind`` is the stable name in JSON lines."""
 
     kind: ClassVar[str]
     if TYPE_CHECKING:
 
         @property
         def at(self) -> float:
-            """A field of every event: seconds since the kernel started this process."""
+            """The event time, in seconds since process start."""
 
     def as_json(self) -> dict[str, Any]:
         return {"event": self.kind, "at": self.at, **_plain(self._asdict())}
 
 
 class BootStarted(Event):
-    """The graph is sound and the data directory is ours; nothing has been entered yet.
+    """The boot has started: the graph is valid and the data directory is locked.
 
-    *components*: names by phase, in the order the phases run.
+    *components* lists names by phase, in phase order.
     """
 
     kind = "boot_started"
@@ -40,7 +40,7 @@ class BootStarted(Event):
 
 
 class PhaseStarted(Event):
-    """*deadline* is seconds since process start too, not a duration."""
+    """A phase has started. *deadline* is in seconds since process start."""
 
     kind = "phase_started"
     phase: str
@@ -49,7 +49,7 @@ class PhaseStarted(Event):
 
 
 class PhaseFinished(Event):
-    """*outcome*: ``ready``, ``failed``, ``timeout`` or ``cancelled``."""
+    """A phase has ended; *outcome* is ``ready``, ``failed``, ``timeout`` or ``cancelled``."""
 
     kind = "phase_finished"
     phase: str
@@ -58,7 +58,7 @@ class PhaseFinished(Event):
 
 
 class ComponentEntered(Event):
-    """Attempt number *attempt* (from 1) of a component's start begins."""
+    """A component begins a start attempt; *attempt* counts from 1."""
 
     kind = "component_entered"
     name: str
@@ -68,7 +68,7 @@ class ComponentEntered(Event):
 
 
 class ComponentReady(Event):
-    """*seconds* from entering to ready, retry sleeps included; *fallback*: it serves with less."""
+    """A component is ready after *seconds*, including retries; *fallback* means degraded."""
 
     kind = "component_ready"
     name: str
@@ -78,7 +78,7 @@ class ComponentReady(Event):
 
 
 class ComponentRetry(Event):
-    """Attempt *attempt* failed with *error*; the next one begins in *delay* seconds."""
+    """A start attempt failed with *error*; the next begins in *delay* seconds."""
 
     kind = "component_retry"
     name: str
@@ -89,7 +89,7 @@ class ComponentRetry(Event):
 
 
 class ComponentFailed(Event):
-    """No attempt is left. The node goes on without the component, or rolls back."""
+    """A component's last start attempt failed. The node continues without it, or rolls back."""
 
     kind = "component_failed"
     name: str
@@ -98,7 +98,7 @@ class ComponentFailed(Event):
 
 
 class ComponentSkipped(Event):
-    """Never entered, *because* of a sentence such as ``security failed``."""
+    """A component was not started; *because* is a reason such as ``security failed``."""
 
     kind = "component_skipped"
     name: str
@@ -107,10 +107,7 @@ class ComponentSkipped(Event):
 
 
 class ComponentProgress(Event):
-    """A slow start shows that it is alive.
-
-    *extend*: seconds until the next such event at the latest.
-    """
+    """A slow-starting component reports progress; the next report is due in *extend* seconds."""
 
     kind = "component_progress"
     name: str
@@ -126,7 +123,7 @@ class ComponentStopping(Event):
 
 
 class ComponentStopped(Event):
-    """*error*: what ``shutdown`` raised, or why the engine went on without it."""
+    """A component has stopped; *error* is what ``shutdown`` raised, or why it was abandoned."""
 
     kind = "component_stopped"
     name: str
@@ -144,7 +141,7 @@ class ComponentLost(Event):
 
 
 class ComponentRestored(Event):
-    """It serves in full again, *seconds* after it was lost or fell back."""
+    """A component is fully available again, *seconds* after it failed or fell back."""
 
     kind = "component_restored"
     name: str
@@ -153,7 +150,7 @@ class ComponentRestored(Event):
 
 
 class CheckpointWritten(Event):
-    """*took* is the seconds the durable write cost."""
+    """A checkpoint is durable; the write took *took* seconds."""
 
     kind = "checkpoint_written"
     name: str
@@ -168,7 +165,7 @@ class RollbackStarted(Event):
 
 
 class UndoRan(Event):
-    """Undo step *step_kind* of *component* ran; ``None`` as *error* means it worked."""
+    """An undo step of *component* has run; *error* is None on success."""
 
     kind = "undo_ran"
     component: str
@@ -178,10 +175,10 @@ class UndoRan(Event):
 
 
 class NodeReady(Event):
-    """*state* is ``ready`` or ``degraded``; *degraded* holds ``{"name", "why", …}`` objects.
+    """The node is up; *state* is ``ready`` or ``degraded``.
 
-    *degraded* entries: ``name``, ``why`` and, where known, ``remedy``, ``key`` and
-    ``fallback`` (whether it serves with less rather than not at all).
+    *degraded* entries have ``name``, ``why`` and, if known, ``remedy``, ``key`` and ``fallback``
+    (whether the component runs with reduced function).
     """
 
     kind = "node_ready"
@@ -196,10 +193,10 @@ class NodeReady(Event):
 
 
 class BootFailed(Event):
-    """The boot is over without READY, and everything has been rolled back.
+    """The boot failed and has been rolled back.
 
-    *failure* is the report's ``failure`` object, *rollback* its ``rollback`` object; *report_path*
-    names the file that holds the whole report, where it could be written.
+    *failure* and *rollback* are the report's objects of those names; *report_path* is the saved
+    report, if it could be written.
     """
 
     kind = "boot_failed"
@@ -210,7 +207,7 @@ class BootFailed(Event):
 
 
 class NodeStopping(Event):
-    """*reason*: ``SIGTERM``, ``SIGINT``, ``critical component lost: database``, …"""
+    """The node is stopping; *reason* is e.g. ``SIGTERM`` or ``critical component lost: api``."""
 
     kind = "node_stopping"
     reason: str
@@ -218,7 +215,7 @@ class NodeStopping(Event):
 
 
 class NodeStopped(Event):
-    """*code* is the exit code the process will end with."""
+    """The node has stopped, and the process will exit with *code*."""
 
     kind = "node_stopped"
     at: float
@@ -238,19 +235,18 @@ def _plain(value: Any) -> Any:
 
 
 def as_ours(error: BaseException) -> NovaCronError:
-    """*error* in an operator's terms. A foreign exception is a bug, and the message says so: the
-    operator should not search the configuration for it."""
+    """Return *error* as a NovaCronError, labelling any other exception as a bug."""
     if isinstance(error, NovaCronError):
         return error
     return NovaCronError(
         str(error) or type(error).__name__,
-        why=f"an unexpected {type(error).__name__}, which is a fault of NovaCron's own",
-        remedy="report it with the boot report and the log; starting again may get past it",
+        why=f"unexpected {type(error).__name__}; this is a bug in NovaCron",
+        remedy="report the bug with the boot report and the log; a restart may work around it",
     )
 
 
 def describe_error(error: BaseException) -> dict[str, str]:
-    """The report's error object."""
+    """Convert an exception into the error object of a boot report."""
     ours = as_ours(error)
     fields = {name: str(getattr(ours, name)) for name in ("what", "why", "remedy", "key")}
     return {"error": type(error).__name__, **fields}

@@ -15,7 +15,7 @@ Edges = Mapping[str, Sequence[str]]
 
 
 class GraphError(BootError, InvalidError):
-    """The graph cannot be booted; raised before any side effect."""
+    """The dependency graph is invalid; raised before any side effect."""
 
     code = "boot.graph"
 
@@ -29,42 +29,42 @@ class DuplicateComponentError(GraphError):
 
 
 class CycleError(GraphError):
-    """``cycle`` lists the members of a shortest cycle, the first repeated at the end."""
+    """A dependency cycle; ``cycle`` lists a shortest one, with its first member repeated last."""
 
     code = "boot.graph.cycle"
 
     def __init__(self, cycle: Sequence[str]) -> None:
         self.cycle = tuple(cycle)
         super().__init__(
-            "the components cannot be ordered",
-            why="they depend on each other in a circle: " + " -> ".join(cycle),
+            "cannot order the components",
+            why="dependency cycle: " + " -> ".join(cycle),
             remedy="remove one of these dependencies",
         )
 
 
 def check_known(edges: Edges) -> None:
-    """Raises UnknownDependencyError for the first edge that leads nowhere."""
+    """Raise UnknownDependencyError if a dependency is not in the graph."""
     for name, targets in edges.items():
         for target in targets:
             if target not in edges:
                 raise UnknownDependencyError(
                     f"component {name} depends on {target}",
                     why="no such component is registered",
-                    remedy="register it, or make it optional (`| None`)",
+                    remedy="register the component, or make the dependency optional (`| None`)",
                 )
 
 
 def topological_order(edges: Edges) -> list[str]:
-    """Every name after all it depends on; ties keep the mapping's order.
+    """Return the names with dependencies first; ties follow the mapping's order.
 
     Raises:
-      UnknownDependencyError: an edge leads to a name that is not a key.
-      CycleError: naming a shortest cycle.
+      UnknownDependencyError: A dependency is not in the graph.
+      CycleError: The graph has a cycle.
     """
     check_known(edges)
     flow = Dataflow(edges)
     order = flow.begin()
-    for name in order:  # Grows meanwhile: Kahn's algorithm.
+    for name in order:  # Kahn's algorithm: the list grows during iteration.
         order += flow.settle(name)
     if len(order) < len(edges):
         raise CycleError(shortest_cycle(edges))
@@ -72,7 +72,7 @@ def topological_order(edges: Edges) -> list[str]:
 
 
 def shortest_cycle(edges: Edges) -> list[str]:
-    """A shortest cycle, its first member repeated at the end; the same one for the same graph."""
+    """Return a shortest dependency cycle (deterministic), with its first member repeated last."""
     cycles = [cycle for name in edges if (cycle := _cycle_through(name, edges))]
     if not cycles:
         raise ValueError("the graph has no cycle")
@@ -91,12 +91,12 @@ def _cycle_through(start: str, edges: Edges) -> list[str] | None:
 
 
 def within(edges: Edges) -> Edges:
-    """*edges* without those that lead outside, such as into an earlier phase."""
+    """Return *edges* without dependencies outside the graph, such as on an earlier phase."""
     return {name: [one for one in targets if one in edges] for name, targets in edges.items()}
 
 
 def levels(edges: Edges) -> list[list[str]]:
-    """The design's level groups: level n holds what depends only on levels below n."""
+    """Group components into levels, each depending only on lower levels."""
     depth: dict[str, int] = {}
     groups: list[list[str]] = []
     for name in topological_order(edges):
@@ -109,7 +109,7 @@ def levels(edges: Edges) -> list[list[str]]:
 
 
 def finish_times(edges: Edges, durations: Mapping[str, float]) -> dict[str, float]:
-    """When each component is ready if it starts as soon as its dependencies are."""
+    """Return each component's finish time if it starts as soon as its dependencies are ready."""
     finish: dict[str, float] = {}
     for name in topological_order(edges):
         finish[name] = durations[name] + max((finish[one] for one in edges[name]), default=0.0)
@@ -117,7 +117,7 @@ def finish_times(edges: Edges, durations: Mapping[str, float]) -> dict[str, floa
 
 
 def critical_path(edges: Edges, durations: Mapping[str, float]) -> tuple[list[str], float]:
-    """The chain of dependencies that takes longest, and its length in the durations' unit."""
+    """Return the longest dependency chain and its total duration."""
     finish = finish_times(edges, durations)
     path: list[str] = []
     while candidates := edges[path[-1]] if path else list(finish):
@@ -136,11 +136,11 @@ class Dataflow:
                 self._dependents[target].append(name)
 
     def begin(self) -> list[str]:
-        """The components that may start at once."""
+        """Return the components that can start immediately."""
         return [name for name, count in self._waiting.items() if count == 0]
 
     def settle(self, name: str) -> list[str]:
-        """The components that may start now that *name* is settled. Call it once for each."""
+        """Mark *name* as settled (once), and return the components that can now start."""
         startable = []
         for dependent in self._dependents[name]:
             self._waiting[dependent] -= 1

@@ -1,4 +1,4 @@
-"""Continuous health: cached answers at three depths, and the count that makes a failure of them."""
+"""Periodic, cached health checks of components, with a consecutive-failure threshold."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from novacron.component import Health, HealthDepth, HealthState
 from novacron.errors import BootError, TransientError
 
 TICKS = 20
-"""Times during a check's deadline that the event loop is expected to wake a sleeping task."""
+"""Expected event loop wake-ups per check deadline; fewer indicates CPU starvation."""
 
 
 class UnhealthyError(BootError, TransientError):
@@ -21,9 +21,10 @@ class UnhealthyError(BootError, TransientError):
 
 
 class HealthMonitor:
-    """Checks every serving unit, each in a task of its own, so that one that hangs delays no other.
+    """Checks each running unit in its own task, so that a hung check delays no other.
 
-    A unit that fails ``failures`` deep checks in a row is ended, and the supervisor takes over.
+    After ``failures`` consecutive failed deep checks, the unit is stopped for the supervisor to
+    restart.
     """
 
     def __init__(self, runtime: Runtime, options: HealthOptions) -> None:
@@ -34,7 +35,7 @@ class HealthMonitor:
         self._reconfigured = trio.Event()
 
     def reconfigure(self, options: HealthOptions) -> None:
-        """The new intervals count from now, however long the old ones still had to run."""
+        """Apply new health check options, restarting the current intervals."""
         if options != self.options:
             self.options = options
             self._reconfigured.set()
@@ -79,13 +80,13 @@ class HealthMonitor:
             invocation.fail(
                 UnhealthyError(
                     f"{unit.name} is unhealthy",
-                    why=f"{count} deep checks in a row failed, the last one: {health.message}",
-                    remedy="the node restarts it; see the log if it comes back",
+                    why=f"{count} consecutive deep health checks failed; last result: {health.message}",
+                    remedy="the node restarts the component; check the log if this recurs",
                 ),
             )
 
     async def check(self, unit: Unit, depth: HealthDepth, *, fresh: bool = False) -> Health:
-        """One unit's health; an answer at most ``cache`` seconds old unless *fresh*."""
+        """Return a unit's health, from a cache up to ``cache`` seconds old unless *fresh*."""
         if not unit.serving:
             message = f"component is {unit.state}"
             if unit.failure is not None:
@@ -119,21 +120,21 @@ class HealthMonitor:
                 try:
                     health = await unit.component.health_check(depth)
                 except Exception as exc:
-                    health = Health(HealthState.UNHEALTHY, f"the check failed: {exc}")
+                    health = Health(HealthState.UNHEALTHY, f"health check failed: {exc}")
                 nursery.cancel_scope.cancel()
         if health is not None:
             return health
-        message = f"no answer in {depth.deadline:g} s"
+        message = f"health check timed out after {depth.deadline:g} s"
         if depth is HealthDepth.SHALLOW:
-            # Hung is not dead: only a deep check that hangs counts towards a failure.
+            # Only a deep check timeout counts as a failure.
             return Health(HealthState.UNKNOWN, message)
         if ticks < TICKS * 3 // 4:
-            # The whole node got too little CPU. Restarting a component would only add to the load.
+            # The whole node is starved of CPU; restarting a component would only add load.
             return Health(HealthState.UNKNOWN, f"{message}: the node is overloaded")
         return Health(HealthState.UNHEALTHY, message)
 
     async def check_all(self, depth: HealthDepth) -> dict[str, Health]:
-        """Every unit's health by name, asked at once."""
+        """Check all units concurrently, and return their health by name."""
         answers: dict[str, Health] = {}
 
         async def one(unit: Unit) -> None:

@@ -1,8 +1,7 @@
-"""A boot as an SVG waterfall: who waited, who worked, who slept, and what the length hung on.
+"""``--analyze plot``: a boot as an SVG waterfall chart with its critical path.
 
-Written by hand, element by element: a drawing library would be the heaviest import of the whole
-node, for rectangles and text. Colours are told apart without colour vision by brightness, and every
-state also differs in shape (thin, full, hatched, crossed).
+The SVG is written directly, because a drawing library would be the node's heaviest import. For
+colour-blind readers, states also differ in brightness and shape (thin, full, hatched, crossed).
 """
 
 from __future__ import annotations
@@ -22,7 +21,7 @@ _BAR: Final = 12.0
 _PLOT_WIDTH: Final = 860.0
 _CHARACTER: Final = 6.7
 _BOLD_CHARACTER: Final = 7.9
-"""Mean advance of the 12 px sans-serif text; generous, so that long names never reach the bars."""
+"""Mean character width of the 12 px font, rounded up so that names never overlap the bars."""
 
 _INK: Final = "#1c2430"
 _QUIET: Final = "#66717f"
@@ -42,7 +41,7 @@ _BANDS: Final = {
 
 
 class Waterfall:
-    """Lays one report out. Rows go down, time goes right."""
+    """Draws one boot report as a waterfall chart: one row per component, time on the x axis."""
 
     def __init__(self, report: Report) -> None:
         self.report: Final = report
@@ -51,7 +50,7 @@ class Waterfall:
         labels += [_CHARACTER * len(record["name"]) for record in report.prelude]
         self.left: Final = 30.0 + max([*labels, _CHARACTER * len("checkpoints")])
         self.end: Final = max(report.last_moment, 0.001)
-        # A little air on the right, so that the READY line is not the frame.
+        # Leave a margin, so that the READY line is clear of the edge.
         self.scale: Final = _PLOT_WIDTH / (self.end * 1.02)
         rights = [
             self._x(finished(record) or self.end) + 24 + _CHARACTER * len(_remark(record, self.end))
@@ -91,7 +90,7 @@ class Waterfall:
             16, 30, f"Boot {report.boot_id[:8]}: {outcome(report)}", size=19, fill=colour, bold=True
         )
         entered = sum(1 for record in report.components if record["attempts"])
-        details = f"{when}, {entered} of {len(report.components)} components entered, schedule {report.data['schedule']}"
+        details = f"{when}, {entered} of {len(report.components)} components started, schedule {report.data['schedule']}"
         found = efficiency(report)
         if found is not None:
             details += f", parallel efficiency {found:.3f}"
@@ -114,7 +113,7 @@ class Waterfall:
         self.canvas.height += 18.0
 
     def _row(self, label: str, *, bold: bool = False, fill: str = _INK) -> float:
-        """Start a row; returns the vertical position of its bar."""
+        """Add a labelled row to the chart, and return the y coordinate of its bar."""
         top = self.canvas.height
         self.canvas.height += _ROW
         self.canvas.text(self.left - 10, top + 14.5, label, anchor="end", bold=bold, fill=fill)
@@ -199,7 +198,7 @@ class Waterfall:
             previous = end
         end = finished(record) or previous
         if end > previous and record["fallback"]:
-            hint = f"{name} began to serve on its fallback in {duration(end - previous)}"
+            hint = f"{name} started its fallback in {duration(end - previous)}"
             self._bar(previous, end, y, "fallback", hint)
         if critical:
             self.canvas.rect(
@@ -217,7 +216,7 @@ class Waterfall:
         for index, words in enumerate(textwrap.wrap(", ".join(skipped), room)):
             self.canvas.height += 17.0
             if index == 0:
-                self.canvas.text(16, self.canvas.height - 4, "never entered:", fill=_QUIET)
+                self.canvas.text(16, self.canvas.height - 4, "never started:", fill=_QUIET)
             self.canvas.text(112, self.canvas.height - 4, words, fill=_QUIET)
 
     def _checkpoints(self) -> None:
@@ -231,7 +230,7 @@ class Waterfall:
             x = self._x(record["at"])
             hint = f"{record['name']} at {duration(record['at'])}, took {duration(record['took'])}"
             self.canvas.diamond(x, y, 4.5, _INK, hint)
-            # Checkpoints on one spot share a label: "1-2".
+            # Overlapping checkpoints share a label: "1-2".
             if number < len(records) and self._x(records[number]["at"]) - x < 18:
                 continue
             words = str(number) if first == number else f"{first}-{number}"
@@ -272,7 +271,7 @@ class Waterfall:
         self.canvas.height = bottom + 22.0
 
     def _connect(self) -> None:
-        """Join the critical path's bars, each end to the next start."""
+        """Draw lines connecting the bars on the critical path."""
         previous: tuple[float, float] | None = None
         for step in steps(self.report):
             if step.kind != "component":
@@ -314,20 +313,20 @@ class Waterfall:
 
 
 def _remark(record: ComponentRecord, now: float) -> str:
-    """The label beside a bar: how long, how often, how it ended."""
+    """Return the label for a component's bar: duration, attempts and outcome."""
     attempts = record["attempts"]
     words = duration((finished(record) or now) - attempts[0]["start"])
     if len(attempts) > 1:
         words += f", {len(attempts)} attempts"
     if record["fallback"]:
-        words += ", on its fallback"
+        words += ", using its fallback"
     elif record["ready"] is None:
         words += f", {attempts[-1]['outcome']}"
     return words
 
 
 def tick_step(span: float) -> float:
-    """The distance between ticks that gives about ten on *span* seconds: 1, 2 or 5 times 10^n."""
+    """Return an axis tick interval (1, 2 or 5 times 10^n) that gives about ten ticks over *span*."""
     rough = max(span, 1e-6) / 10
     magnitude = 10.0 ** math.floor(math.log10(rough))
     for factor in (1.0, 2.0, 5.0):
@@ -337,5 +336,5 @@ def tick_step(span: float) -> float:
 
 
 def as_svg(report: Report) -> str:
-    """The whole picture as one self-contained SVG document."""
+    """Render a boot report as a self-contained SVG waterfall chart."""
     return Waterfall(report).draw()

@@ -1,4 +1,4 @@
-"""A page of SVG that grows downwards: the five shapes a waterfall needs."""
+"""A minimal SVG canvas for the boot waterfall chart."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _HATCH: Final = (
 
 
 class Canvas:
-    """Collects shapes. ``height`` is where the next row begins, and in the end the page's height."""
+    """An SVG canvas that grows downwards; ``height`` is where the next row starts."""
 
     def __init__(self, width: float) -> None:
         self.width: Final = width
@@ -35,7 +35,7 @@ class Canvas:
         stroke: str = "",
         opacity: float = 1.0,
     ) -> None:
-        """*hint* is shown when the pointer rests on the shape."""
+        """Draw a rectangle, with *hint* as its tooltip."""
         attributes = (
             f'x="{x:.2f}" y="{y:.2f}" width="{width:.2f}" height="{height:.2f}" fill="{fill}"'
         )
@@ -50,7 +50,7 @@ class Canvas:
         self._shapes.append(_line(x1, y1, x2, y2, stroke, width))
 
     def behind_line(self, x1: float, y1: float, x2: float, y2: float, stroke: str) -> None:
-        """A grid line, under everything else."""
+        """Draw a grid line behind all other shapes."""
         self._background.append(_line(x1, y1, x2, y2, stroke, 1.0))
 
     def polyline(self, points: Sequence[tuple[float, float]], stroke: str) -> None:
@@ -75,7 +75,7 @@ class Canvas:
         bold: bool = False,
         halo: bool = False,
     ) -> None:
-        """*halo*: a white rim that keeps the words readable over lines."""
+        """Draw text; *halo* adds a white outline for legibility over lines."""
         attributes = f'x="{x:.2f}" y="{y:.2f}" font-size="{size:g}" fill="{fill}"'
         if anchor != "start":
             attributes += f' text-anchor="{anchor}"'
@@ -86,7 +86,7 @@ class Canvas:
         self._shapes.append(f"<text {attributes}>{escape(words)}</text>")
 
     def document(self, description: str) -> str:
-        """The page. *description* is its accessible name."""
+        """Return the SVG document, with *description* as its accessible name."""
         width, height = f"{self.width:.0f}", f"{self.height:.0f}"
         return "\n".join(
             [
@@ -104,7 +104,7 @@ class Canvas:
 
 
 def escape(words: str) -> str:
-    """*words* as XML character data; what XML 1.0 cannot hold at all becomes a visible mark."""
+    """Escape text for XML, replacing characters that XML 1.0 forbids with U+FFFD."""
     kept = "".join(
         character
         if character >= " " and not "\ud800" <= character <= "\udfff" and character not in "￾￿"

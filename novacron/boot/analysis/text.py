@@ -1,4 +1,4 @@
-"""How analyses put times and tables into words."""
+"""Text formatting of durations and tables for boot analysis."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from novacron.boot.report import Report
 
 
 def duration(seconds: float | None) -> str:
-    """A duration with three or four figures that matter: ``0.4 ms``, ``251.0 ms``, ``3.420 s``."""
+    """Format a duration, such as ``0.4 ms``, ``251.0 ms`` or ``3.420 s``."""
     if seconds is None:
         return "-"
     if abs(seconds) < 0.99995:
@@ -21,14 +21,14 @@ def duration(seconds: float | None) -> str:
 
 
 def heading(report: Report) -> str:
-    """Which boot this is and how it ended, in one line."""
+    """Return a one-line heading with the boot's id, start time and outcome."""
     when = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(report.started))
-    return f"boot {report.boot_id[:8]} of {when}: {outcome(report)}"
+    return f"boot {report.boot_id[:8]} at {when}: {outcome(report)}"
 
 
 def outcome(report: Report) -> str:
     if report.seconds is None:
-        return f"{report.state}, not over yet"
+        return f"{report.state}, still in progress"
     if report.failure is not None:
         where = report.failure.get("component") or report.failure["error"]
         return f"failed after {duration(report.seconds)} ({where})"
@@ -40,7 +40,7 @@ def outcome(report: Report) -> str:
 def table(
     header: Sequence[str], rows: Sequence[Sequence[str]], align: Sequence[Literal["<", ">"]]
 ) -> str:
-    """Columns two spaces apart, no trailing blanks."""
+    """Format rows as a text table with columns two spaces apart."""
     widths = [max(len(row[column]) for row in (header, *rows)) for column in range(len(header))]
     lines = []
     for row in (header, *rows):
