@@ -1,4 +1,4 @@
-"""Rules that concern more than one key."""
+"""Validation rules that involve more than one configuration key."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ from novacron.config.provenance import DEFAULT
 from novacron.config.schema import URL, AlertSettings, ApiSettings, Settings
 
 Broken = Callable[[tuple[str, ...], str, str], None]
-"""Reports a broken rule: its keys, what is wrong, and what is accepted."""
+"""Reports a violated rule: its keys, the error, and the accepted values."""
 
 _WINDOW_CHUNKS = 4
-"""Chunks a window must hold at least: with fewer, streams wait for each other's acknowledgements."""
+"""With fewer chunks in a window, streams wait for each other's acknowledgements."""
 
 
 def broken_rules(settings: Settings, merged: Layer) -> list[Problem]:
-    """Every rule *settings* break, at the key that was set rather than at one left alone."""
+    """Return all cross-key rule violations, each reported at a key that was explicitly set."""
     problems: list[Problem] = []
 
     def broken(names: tuple[str, ...], message: str, accepted: str) -> None:
@@ -34,8 +34,7 @@ def broken_rules(settings: Settings, merged: Layer) -> list[Problem]:
     if security.renew_before_days >= security.certificate_days:
         broken(
             ("security.renew_before_days", "security.certificate_days"),
-            f"a certificate valid for {security.certificate_days} days would be renewed "
-            f"{security.renew_before_days} days before it ends, which is always",
+            f"a certificate valid for {security.certificate_days} days would be renewed constantly, since renewal starts {security.renew_before_days} days before expiry",
             "security.renew_before_days less than security.certificate_days",
         )
     files = {
@@ -57,13 +56,13 @@ def broken_rules(settings: Settings, merged: Layer) -> list[Problem]:
         if getattr(boot.deadlines, phase) > boot.deadlines.total:
             broken(
                 (f"boot.deadlines.{phase}", "boot.deadlines.total"),
-                f"is longer than the whole boot may take ({boot.deadlines.total:g} s)",
+                f"exceeds the deadline of the whole boot ({boot.deadlines.total:g} s)",
                 "at most boot.deadlines.total",
             )
     if boot.retry.delay > boot.retry.max_delay:
         broken(
             ("boot.retry.delay", "boot.retry.max_delay"),
-            f"the first delay is longer than the longest ({boot.retry.max_delay:g} s)",
+            f"the initial delay exceeds the maximum delay ({boot.retry.max_delay:g} s)",
             "at most boot.retry.max_delay",
         )
     if boot.health.deep_interval < boot.health.interval:
@@ -77,22 +76,22 @@ def broken_rules(settings: Settings, merged: Layer) -> list[Problem]:
     if ass.voters % 2 == 0:
         broken(
             ("dwcp.ass.voters",),
-            f"{ass.voters} voters bear no more losses than {ass.voters - 1}",
+            f"{ass.voters} voters tolerate no more failures than {ass.voters - 1}",
             "1, 3 or 5",
         )
     if ass.mode == "gossip" and ass.endpoints:
         broken(
             ("dwcp.ass.mode", "dwcp.ass.endpoints"),
-            "a node in gossip mode uses no etcd",
+            "a node in gossip mode does not use etcd",
             "auto, or no dwcp.ass.endpoints",
         )
     for endpoint in ass.endpoints:
         if not re.fullmatch(r"https?://(\[[0-9A-Fa-f:.]+\]|[^:/\[\]\s]+):[0-9]{1,5}", endpoint):
-            broken(("dwcp.ass.endpoints",), "it names no place", "http(s)://host:port of each")
+            broken(("dwcp.ass.endpoints",), "invalid endpoint URL", "http(s)://host:port of each")
     if (ass.certificate is None) != (ass.private_key is None):
         broken(
             ("dwcp.ass.certificate", "dwcp.ass.private_key"),
-            "a certificate needs its key, and a key its certificate",
+            "the certificate and its private key must be set together",
             "both dwcp.ass.certificate and dwcp.ass.private_key, or neither",
         )
 
@@ -102,7 +101,7 @@ def broken_rules(settings: Settings, merged: Layer) -> list[Problem]:
     if resources.min_free_disk_bytes > resources.min_disk_bytes:
         broken(
             ("resources.min_free_disk_bytes", "resources.min_disk_bytes"),
-            "more must be free than the disk must have in all",
+            "the minimum free space exceeds the minimum disk size",
             "at most resources.min_disk_bytes",
         )
 
@@ -116,7 +115,7 @@ def broken_rules(settings: Settings, merged: Layer) -> list[Problem]:
     if network.max_connections_per_peer > network.max_connections:
         broken(
             ("network.max_connections_per_peer", "network.max_connections"),
-            "one peer may not have more than all together",
+            "the per-peer limit exceeds the total limit",
             "at most network.max_connections",
         )
     addresses = [("network.seeds", seed) for seed in network.seeds]
@@ -134,7 +133,7 @@ def broken_rules(settings: Settings, merged: Layer) -> list[Problem]:
         if (partition_address(address)[1] or "").isdecimal():
             broken(
                 (f"{section}.listen_address",),
-                f"{address!r} is an address and a port",
+                f"{address!r} includes a port",
                 f"the address alone; the port belongs in {section}.port",
             )
     _check_reverse_proxy(settings.api, broken)
@@ -161,7 +160,7 @@ def _check_reverse_proxy(api: ApiSettings, broken: Broken) -> None:
             "a path such as /novacron: up to 200 ASCII letters, digits and / . _ ~ -",
         )
     elif re.fullmatch(r"/(api|livez|readyz|startupz|(api/v1|web)(/.*)?)", prefix):
-        # The node could not tell whether the proxy has stripped it.
+        # The node could not tell whether the proxy had stripped the prefix.
         broken(
             ("api.path_prefix",),
             f"the node itself serves {prefix}",
@@ -170,7 +169,7 @@ def _check_reverse_proxy(api: ApiSettings, broken: Broken) -> None:
 
 
 def _proxy_range_fault(entry: str) -> str:
-    import ipaddress  # late: most nodes have no proxy
+    import ipaddress  # Imported lazily: most nodes have no proxy.
 
     try:
         network = ipaddress.ip_network(entry, strict=False)
@@ -179,7 +178,7 @@ def _proxy_range_fault(entry: str) -> str:
     if int(ipaddress.ip_interface(entry)) != int(network.network_address):
         return f"has host bits set; the range is {network}"
     if network.prefixlen == 0:
-        return "would let every client choose its own address"
+        return "would let every client spoof its address"
     if mapped := getattr(network.network_address, "ipv4_mapped", None):
         return f"is IPv4 written as IPv6; write {mapped}"
     return ""
@@ -190,7 +189,7 @@ def _broken_amst(settings: Settings, broken: Broken) -> None:
     if amst.encryption == "off" and settings.dwcp.mode != "datacenter":
         broken(
             ("dwcp.amst.encryption", "dwcp.mode"),
-            f"payload would cross a network of mode {settings.dwcp.mode} in the clear",
+            f"data would cross a network in {settings.dwcp.mode} mode unencrypted",
             "off only with dwcp.mode datacenter, else on",
         )
     for directory in amst.directories:
@@ -203,13 +202,13 @@ def _broken_amst(settings: Settings, broken: Broken) -> None:
     if amst.streams_min > amst.streams_max:
         broken(
             ("dwcp.amst.streams_min", "dwcp.amst.streams_max"),
-            f"the fewest streams are more than the most ({amst.streams_max})",
+            f"the minimum number of streams exceeds the maximum ({amst.streams_max})",
             "at most dwcp.amst.streams_max",
         )
     elif amst.streams_start and not amst.streams_min <= amst.streams_start <= amst.streams_max:
         broken(
             ("dwcp.amst.streams_start", "dwcp.amst.streams_min", "dwcp.amst.streams_max"),
-            f"is outside what a link may have, {amst.streams_min} to {amst.streams_max}",
+            f"is outside the allowed range of {amst.streams_min} to {amst.streams_max} streams",
             "0, or from dwcp.amst.streams_min to dwcp.amst.streams_max",
         )
     if amst.window_bytes < _WINDOW_CHUNKS * amst.chunk_bytes:
@@ -221,7 +220,7 @@ def _broken_amst(settings: Settings, broken: Broken) -> None:
 
 
 def _odd_paths(merged: Layer) -> list[Problem]:
-    """Paths that nobody means: a directory of such a name would be made, and a new node born in it."""
+    """Reject paths with unset variables or control characters, which would create stray data."""
     problems = []
     for path, entry in merged.items():
         key = keys.find(path)
@@ -231,16 +230,16 @@ def _odd_paths(merged: Layer) -> list[Problem]:
         for text in entry.value if isinstance(entry.value, tuple) else (entry.value,):
             message = ""
             if variable := re.search(r"\$(\w+|\{\w+\})", text or ""):
-                message = f"names the variable {variable[1].strip('{}')}, which is not set"
+                message = f"refers to the unset variable {variable[1].strip('{}')}"
             elif any(ord(character) < 32 for character in text or ""):
-                message = "holds a control character, such as a line end"
+                message = "contains a control character, such as a newline"
             if message:
                 problems.append(Problem(".".join(path), entry.source, message, "a path"))
     return problems
 
 
 def _listeners(settings: Settings) -> dict[str, Any]:
-    """Every section with a listener of its own, in the order they bind."""
+    """Return the sections that have their own listener, in bind order."""
     return {
         "api": settings.api,
         "network": settings.network,
@@ -252,22 +251,20 @@ def _listeners(settings: Settings) -> dict[str, Any]:
 def _check_receivers(alerts: AlertSettings, broken: Broken) -> None:
     if not all(re.fullmatch(URL, url) for url in alerts.alertmanagers):
         accepted = "http(s)://host:port of each, without user and password"
-        broken(("monitoring.alerts.alertmanagers",), "it names no place", accepted)
+        broken(("monitoring.alerts.alertmanagers",), "invalid URL", accepted)
     mail, prefix = alerts.mail, "monitoring.alerts.mail"
     for one, other in (("server", "to"), ("user", "password")):
         if bool(getattr(mail, one)) != bool(getattr(mail, other)):
             both = (f"{prefix}.{one}", f"{prefix}.{other}")
-            broken(both, "it is of no use alone", f"both {' and '.join(both)}, or neither")
+            broken(both, "must be set as a pair", f"both {' and '.join(both)}, or neither")
     if mail.server and not _is_host_and_port(mail.server):
-        broken((f"{prefix}.server",), "it names no place", "host:port")
+        broken((f"{prefix}.server",), "invalid server address", "host:port")
     if mail.password and mail.tls == "off":
-        broken(
-            (f"{prefix}.tls",), "the password would be sent in the clear", "starttls or implicit"
-        )
+        broken((f"{prefix}.tls",), "the password would be sent unencrypted", "starttls or implicit")
     for key, address in [("sender", mail.sender), *(("to", one) for one in mail.to)]:
         plain = r"[\w.+'=%-]+@[\w-]+(\.[\w-]+)*"
         if address is not None and not re.fullmatch(rf"{plain}|[\w -]*<{plain}>", address):
-            broken((f"{prefix}.{key}",), f"{address!r} is no mail address", "name@example.org")
+            broken((f"{prefix}.{key}",), f"{address!r} is not an email address", "name@example.org")
 
 
 def _is_host_and_port(text: str) -> bool:
@@ -275,7 +272,7 @@ def _is_host_and_port(text: str) -> bool:
 
 
 def _check_ports(settings: Settings, broken: Broken) -> None:
-    """Two listeners on one address and port: the second could never bind."""
+    """Report two listeners that use the same address and port."""
     for (first, one), (second, other) in combinations(_listeners(settings).items(), 2):
         hosts = {each.listen_address or settings.network.listen_address for each in (one, other)}
         overlap = len(hosts) == 1 or any(not host or is_wildcard(host) for host in hosts)

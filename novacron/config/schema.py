@@ -1,13 +1,11 @@
 """Every configuration key: its type, default, limits and meaning.
 
-One model a section. These models are what components name in their constructors, what
-``config schema`` prints, what ``configs/default.yaml`` and ``docs/reference/configuration.md`` are
-generated from: a key exists here or nowhere. All are frozen; a reload makes new ones.
+Each section is one frozen model. Components take them in their constructors, and ``config schema``,
+``configs/default.yaml`` and ``docs/reference/configuration.md`` are generated from them.
 
-Every boot pays for this module, so it is built for cheapness: annotations are objects and not
-strings (pydantic would compile and evaluate each), validators are built when the first value of a
-section has to be validated (``defer_build``), and defaults are constructed without validation: a
-test validates them instead.
+Every boot imports this module, so it is optimised for import time: annotations are objects rather
+than strings, validators are built on first use (``defer_build``), and defaults are constructed
+without validation (a test validates them).
 """
 
 from typing import Annotated, Literal
@@ -42,13 +40,13 @@ from novacron.config.vm import VmSettings as VmSettings
 
 
 class SystemSettings(Section):
-    """The node itself."""
+    """The node's identity, data directory and logging."""
 
     node_id: str | None = Field(
         None,
         pattern=r"^[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}$",
         json_schema_extra={"accepted": "a UUID in lower case, or null"},
-        description="Node UUID to adopt at the first boot. Later boots use the stored identity and refuse another.",
+        description="Node UUID to adopt at the first boot. Later boots use the stored identity and reject a different UUID.",
     )
     name: str | None = Field(
         None,
@@ -56,18 +54,18 @@ class SystemSettings(Section):
         json_schema_extra={
             "accepted": "1 to 63 letters, digits, dots, hyphens and underscores, or null"
         },
-        description="What people call the node; others can be told to reach it by that. Unset: the host name.",
+        description="The node's name, by which it can be addressed. Unset: the host name.",
     )
     data_dir: FilePath | None = Field(
         None,
-        description="Directory of everything the node keeps. Unset: /var/lib/novacron for root, else ${XDG_DATA_HOME:-~/.local/share}/novacron.",
+        description="Directory for all of the node's data. Unset: /var/lib/novacron for root, otherwise ${XDG_DATA_HOME:-~/.local/share}/novacron.",
     )
     log_level: Literal["debug", "info", "warning", "error"] = Field(
-        "info", description="Least severe level that is logged.", json_schema_extra=RELOADABLE
+        "info", description="Minimum level that is logged.", json_schema_extra=RELOADABLE
     )
     log_format: Literal["auto", "console", "plain", "json"] = Field(
         "auto",
-        description="What standard error gets: console (live view), plain lines, or JSON lines. auto: console on a terminal, else plain.",
+        description="Log format on standard error: console (live view), plain lines or JSON lines. auto: console on a terminal, otherwise plain.",
     )
     log_file: bool = Field(
         True, description="Also write JSON lines to log/novacron.log in the data directory."
@@ -75,28 +73,24 @@ class SystemSettings(Section):
     log_file_bytes: Bytes = Field(
         16 * 1024 * 1024, ge=65536, description="Rotate the log file at this size, in bytes."
     )
-    log_file_count: int = Field(5, ge=1, le=100, description="Rotated log files that are kept.")
+    log_file_count: int = Field(5, ge=1, le=100, description="Number of rotated log files to keep.")
 
 
 class RetrySettings(Section):
-    """How a component's start is tried again after a retryable failure."""
+    """How a component's start is retried after a transient failure."""
 
-    attempts: int = Field(4, ge=1, le=20, description="Attempts in all, the first included.")
+    attempts: int = Field(4, ge=1, le=20, description="Total attempts, including the first.")
     delay: Seconds = Field(1.0, description="Seconds before the second attempt.")
-    factor: float = Field(
-        2.0, ge=1, le=10, description="Each later delay is this many times the one before."
-    )
-    max_delay: Seconds = Field(30.0, description="Longest delay, in seconds.")
-    jitter: Fraction = Field(
-        0.1, description="Each delay varies by up to this fraction, either way."
-    )
+    factor: float = Field(2.0, ge=1, le=10, description="Back-off multiplier for each later delay.")
+    max_delay: Seconds = Field(30.0, description="Maximum delay, in seconds.")
+    jitter: Fraction = Field(0.1, description="Random variation of each delay, as a fraction.")
     reset_after: Seconds = Field(
-        60.0, description="Seconds of healthy running after which the delay is the first one again."
+        60.0, description="Seconds of healthy operation after which the back-off is reset."
     )
 
 
 class PhaseDeadlines(Section):
-    """Longest time each phase may take, in seconds; then what is still starting is cancelled."""
+    """Deadlines of the boot phases, in seconds. Components still starting are then cancelled."""
 
     pre_init: Seconds = Field(10.0, description="Deadline of the pre_init phase, in seconds.")
     core: Seconds = Field(20.0, description="Deadline of the core phase, in seconds.")
@@ -106,12 +100,12 @@ class PhaseDeadlines(Section):
 
 
 class StopSettings(Section):
-    """The three steps of a stop."""
+    """Timeouts of the three shutdown steps."""
 
     drain: Seconds = Field(30.0, description="Seconds for work in flight to finish.")
     cleanup: Seconds = Field(10.0, description="Seconds for components to shut down in order.")
     force: Seconds = Field(
-        5.0, description="Seconds for cancelled tasks to end before the process exits regardless."
+        5.0, description="Seconds for cancelled tasks to end before the process is forced to exit."
     )
 
 
@@ -129,13 +123,13 @@ class HealthSettings(Section):
         json_schema_extra=RELOADABLE,
     )
     cache: Seconds = Field(
-        5.0, description="Seconds an answer is reused.", json_schema_extra=RELOADABLE
+        5.0, description="Seconds to cache a health result.", json_schema_extra=RELOADABLE
     )
     failures: int = Field(
         3,
         ge=1,
         le=100,
-        description="Deep checks that must fail in a row before a component counts as failed.",
+        description="Consecutive failed deep checks after which a component counts as failed.",
         json_schema_extra=RELOADABLE,
     )
 
@@ -145,48 +139,49 @@ class BootSettings(Section):
 
     schedule: Literal["dataflow", "level", "sequential"] = Field(
         "dataflow",
-        description="dataflow starts a component the moment its last dependency is ready.",
+        description="Start order of components. dataflow starts each as soon as its dependencies are ready.",
     )
     max_concurrency: int = Field(
-        64, ge=1, le=10000, description="Components that may be starting at once."
+        64, ge=1, le=10000, description="Maximum components starting concurrently."
     )
     criticality: dict[str, ComponentClass] = Field(
-        default_factory=dict, description="Component name to class: critical, degraded or warning."
+        default_factory=dict,
+        description="Criticality by component name: critical, degraded or warning.",
     )
     start_timeout: dict[str, Seconds] = Field(
-        default_factory=dict, description="Component name to seconds one start attempt may take."
+        default_factory=dict,
+        description="Timeout of one start attempt in seconds, by component name.",
     )
     retry: RetrySettings = RetrySettings.model_construct()
     deadlines: PhaseDeadlines = PhaseDeadlines.model_construct()
     stop: StopSettings = StopSettings.model_construct()
     health: HealthSettings = HealthSettings.model_construct()
-    keep_reports: int = Field(
-        10, ge=1, le=1000, description="Boot reports that are kept for --analyze."
-    )
+    keep_reports: int = Field(10, ge=1, le=1000, description="Boot reports to keep for --analyze.")
 
 
 class ResourcesSettings(Section):
-    """The least this host must have."""
+    """The minimum resources that this host must have."""
 
     enforce: Literal["auto", "strict", "warn"] = Field(
         "auto",
-        description="strict halts the boot on a host below the minimum; warn says so and goes on, and auto is the same.",
+        description="strict aborts the boot on a host below the minimum; warn and auto log a warning and continue.",
     )
     min_cpus: int = Field(4, ge=1, description="CPUs, after cgroup limits and affinity.")
     min_memory_bytes: Size = Field(
         8 * 1024**3,
-        description="Memory, after cgroup limits, in bytes. Up to 7 % less passes: firmware and kernel keep that much of what is installed.",
+        description="Memory, after cgroup limits, in bytes. Up to 7 % less is accepted, to allow for what firmware and kernel reserve.",
     )
     min_disk_bytes: Size = Field(
         100 * 1024**3,
-        description="Size of the data directory's file system, in bytes. Up to 7 % less passes: file systems keep that much of their device.",
+        description="Size of the data directory's file system, in bytes. Up to 7 % less is accepted, to allow for file system overhead.",
     )
     min_free_disk_bytes: Size = Field(
         64 * 1024**2,
-        description="Free space in the data directory below which the boot always halts, in bytes.",
+        description="Free space in the data directory below which the boot always aborts, in bytes.",
     )
     probe_timeout: Seconds = Field(
-        2.0, description="Seconds each environment probe may take before its fact is unknown."
+        2.0,
+        description="Timeout of each host probe in seconds; its fact is then reported as unknown.",
     )
 
 
@@ -194,21 +189,21 @@ class NetworkSettings(Section):
     """The peer listener and sessions to other nodes."""
 
     listen_address: str = Field("127.0.0.1", description="Address the peer listener binds.")
-    port: Port = Field(7401, description="Port of the peer listener; 0 takes a free one.")
+    port: Port = Field(7401, description="Port of the peer listener; 0 picks a free port.")
     advertise_address: str | None = Field(
-        None, description="host:port other nodes reach this one at. Unset: the bound address."
+        None, description="host:port at which peers reach this node. Unset: the bound address."
     )
     seeds: tuple[str, ...] = Field(
-        (), max_length=1024, description="host:port of peers to hold sessions with."
+        (), max_length=1024, description="host:port of peers to stay connected to."
     )
     max_connections: int = Field(
         10000,
         ge=1,
         le=1000000,
-        description="Sessions at once; past it new connections wait in the kernel's backlog.",
+        description="Maximum concurrent sessions; further connections wait in the kernel's backlog.",
     )
     max_connections_per_peer: int = Field(
-        16, ge=1, le=100000, description="Sessions at once from one address."
+        16, ge=1, le=100000, description="Maximum concurrent sessions from one address."
     )
     handshake_timeout: Seconds = Field(
         10.0, description="Seconds for TLS and the protocol handshake."
@@ -217,7 +212,7 @@ class NetworkSettings(Section):
         60.0, description="Seconds without a frame after which a session is closed."
     )
     ping_interval: Seconds = Field(5.0, description="Seconds between pings.")
-    connect_timeout: Seconds = Field(10.0, description="Seconds for a TCP connection to a seed.")
+    connect_timeout: Seconds = Field(10.0, description="Seconds allowed to connect to a seed.")
     max_frame_bytes: Bytes = Field(
         1024 * 1024, ge=1024, le=64 * 1024**2, description="Largest control frame, in bytes."
     )
@@ -227,7 +222,7 @@ class ApiSettings(Section):
     """The REST interface."""
 
     listen_address: str = Field("127.0.0.1", description="Address the REST interface binds.")
-    port: Port = Field(7400, description="Port of the REST interface; 0 takes a free one.")
+    port: Port = Field(7400, description="Port of the REST interface; 0 picks a free port.")
     tls: Literal["auto", "on", "off"] = Field(
         "auto",
         description="TLS with the node's certificate. auto: on unless the address is loopback.",
@@ -235,12 +230,12 @@ class ApiSettings(Section):
     trusted_proxies: tuple[str, ...] = Field(
         (),
         max_length=100,
-        description="Addresses and CIDR ranges of reverse proxies. X-Forwarded-For, X-Forwarded-Proto and X-Forwarded-Host count only from these, and client certificates never do.",
+        description="Addresses and CIDR ranges of reverse proxies. X-Forwarded-For, X-Forwarded-Proto and X-Forwarded-Host are trusted only from these; their client certificates are never accepted.",
         json_schema_extra=RELOADABLE,
     )
     path_prefix: str = Field(
         "",
-        description="Path below which a reverse proxy serves the node, such as /novacron. The node answers with and without it, so the proxy may strip it or not.",
+        description="Path prefix under which a reverse proxy serves the node, such as /novacron. The node accepts requests with and without it, so the proxy need not strip it.",
         json_schema_extra=RELOADABLE,
     )
     max_request_bytes: Bytes = Field(
@@ -249,24 +244,24 @@ class ApiSettings(Section):
     rate_limit: float = Field(
         50.0,
         gt=0,
-        description="Requests a second for each token or address.",
+        description="Requests per second for each token or address.",
         json_schema_extra=RELOADABLE,
     )
     rate_burst: int = Field(
         200,
         ge=1,
-        description="Requests at once above the rate.",
+        description="Requests allowed in a burst above the rate limit.",
         json_schema_extra=RELOADABLE,
     )
     request_timeout: Seconds = Field(30.0, description="Seconds a request may take.")
     max_connections: int = Field(
-        2000, ge=1, description="Connections at once; three quarters of them may follow the events."
+        2000, ge=1, description="Maximum connections; three quarters may be event streams."
     )
     shutdown_delay: Annotated[float, "seconds"] = Field(
         0.0,
         ge=0,
         le=3600,
-        description="Seconds that /readyz says 503 before a node that stops closes its listener: as long as a load balancer needs to see it. It counts towards boot.stop.drain.",
+        description="Seconds for which /readyz returns 503 before a stopping node closes its listener, so that load balancers can notice. Counts towards boot.stop.drain.",
         json_schema_extra=RELOADABLE,
     )
 
@@ -284,18 +279,18 @@ class TracingSettings(Section):
         None,
         pattern=f"^{URL}$",
         json_schema_extra={"accepted": _A_URL},
-        description="Collector that takes OTLP over HTTP, such as http://collector:4318. Unset: nothing is traced.",
+        description="OTLP/HTTP collector, such as http://collector:4318. Unset: tracing is disabled.",
     )
     endpoint_authorization: str | None = Field(
         None, pattern=f"^{_REFERENCE}", description=_LOGIN, json_schema_extra=REFERENCE
     )
     sample_ratio: Fraction = Field(
-        1.0, description="Share of the traces that begin at this node which are recorded."
+        1.0, description="Fraction of the traces started at this node that are recorded."
     )
 
 
 class MailSettings(Section):
-    """Alerts by mail."""
+    """Alert delivery by email."""
 
     server: str | None = Field(None, description="host:port of the SMTP server.")
     tls: Literal["starttls", "implicit", "off"] = Field(
@@ -303,7 +298,7 @@ class MailSettings(Section):
     )
     to: tuple[str, ...] = Field((), max_length=50, description="Addresses of the recipients.")
     sender: str | None = Field(
-        None, description="Address that mail comes from. Unset: novacron@ and the node's name."
+        None, description="Sender address. Unset: novacron@ followed by the node's name."
     )
     user: str | None = Field(None, description="User to log in as. Unset: no login.")
     password: str | None = Field(
@@ -321,23 +316,24 @@ class AlertSettings(Section):
     interval: Seconds = Field(30.0, ge=0.1, le=120, description="Seconds between two evaluations.")
     rule_files: tuple[FilePath, ...] = Field(
         (),
-        description="Files of more rules, in Prometheus's format. A rule replaces the shipped one of its name.",
+        description="Additional rule files in Prometheus format. A rule overrides the built-in rule of the same name.",
         json_schema_extra=RELOADABLE,
     )
     ignore: tuple[str, ...] = Field(
-        (), description="Names of rules that are not evaluated.", json_schema_extra=RELOADABLE
+        (), description="Names of rules to disable.", json_schema_extra=RELOADABLE
     )
     min_severity: Literal["info", "warning", "critical"] = Field(
-        "warning", description="Least severity that is sent to the webhook and by mail."
+        "warning", description="Minimum severity sent to the webhook and by email."
     )
     repeat: Seconds = Field(
-        14400.0, description="Seconds after which the webhook and mail are reminded of what fires."
+        14400.0,
+        description="Seconds after which firing alerts are resent to the webhook and by email.",
     )
     webhook: str | None = Field(
         None,
         pattern=f"^({URL}|{_REFERENCE})$",
         json_schema_extra={**REFERENCE, "accepted": f"{_A_URL}, or a reference to one"},
-        description="URL that alerts are posted to, or a reference (file:, env:, credential:) to one that is secret.",
+        description="URL that alerts are posted to, or a reference (file:, env:, credential:) if the URL is secret.",
     )
     webhook_authorization: str | None = Field(
         None, pattern=f"^{_REFERENCE}", description=_LOGIN, json_schema_extra=REFERENCE
@@ -355,16 +351,16 @@ class MonitoringSettings(Section):
     """Metrics, traces and alerts."""
 
     listen_address: str = Field("127.0.0.1", description="Address /metrics binds.")
-    port: Port = Field(7402, description="Port of /metrics; 0 takes a free one.")
+    port: Port = Field(7402, description="Port of /metrics; 0 picks a free port.")
     ca_certificate: FilePath | None = Field(
         None,
-        description="PEM file of authorities that are trusted for the receivers of traces and alerts, besides those of the operating system.",
+        description="PEM file of CAs to trust for trace and alert receivers, in addition to the system's trust store.",
     )
     proxy: str | None = Field(
         None,
         pattern=r"^(env|https?://[^\s/?#@]+/?)$",
         json_schema_extra={"accepted": f"env, or {_A_URL}"},
-        description="HTTP proxy for traces, the webhook and Alertmanagers: its URL, or env for the one that curl takes from https_proxy, http_proxy or all_proxy, which may hold a login. no_proxy applies to both. Unset: none.",
+        description="HTTP proxy for traces, the webhook and Alertmanagers: a URL, or env to use https_proxy, http_proxy or all_proxy as curl does, which may include credentials. no_proxy applies in both cases. Unset: no proxy.",
     )
     tracing: TracingSettings = TracingSettings.model_construct()
     alerts: AlertSettings = AlertSettings.model_construct()

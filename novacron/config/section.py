@@ -1,7 +1,6 @@
-"""The base class of configuration sections, and the units and marks of their keys.
+"""The base class of configuration sections, and the types and markers of their keys.
 
-Annotations in this package's schema are objects and not strings, for cheapness: see
-:mod:`novacron.config.schema`.
+Annotations are objects rather than strings, for import time; see :mod:`novacron.config.schema`.
 """
 
 from typing import Annotated, Literal
@@ -9,7 +8,7 @@ from typing import Annotated, Literal
 from pydantic import BaseModel, ConfigDict, Field
 from pydantic.config import JsonDict
 
-# The text says in which other ways a value may be written: novacron.config.keys reads it, pydantic does not.
+# The string names the unit. novacron.config.keys uses it for parsing; Pydantic ignores it.
 Seconds = Annotated[float, Field(gt=0, le=86400 * 366), "seconds"]
 Port = Annotated[int, Field(ge=0, le=65535)]
 Fraction = Annotated[float, Field(ge=0, le=1)]
@@ -28,12 +27,12 @@ REFERENCE: JsonDict = {
     "reference": True,
     "accepted": "a reference: file:PATH, env:NAME or credential:NAME (systemd)",
 }
-"""Marks a key that names where a secret is. An error never repeats its value: an operator who
-pasted the secret itself must not find it in a log."""
+"""Marks a key that refers to a secret. Errors never quote its value, in case an operator pasted the
+secret itself."""
 
 
 class Section(BaseModel):
-    """Unknown keys are errors; values are immutable; strings are not silently numbers."""
+    """Base class of configuration sections: immutable, strictly typed, no unknown keys."""
 
     model_config = ConfigDict(
         extra="forbid",

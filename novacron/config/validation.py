@@ -1,7 +1,7 @@
-"""Values against the schema: pydantic decides, the words are ours.
+"""Validates values against the schema, and rewords Pydantic's errors.
 
-Validated a section and a layer at a time, so that only the sections somebody set have their
-validators built, and so that a wrong value is reported also where a higher layer hides it.
+Each section of each layer is validated separately, so validators are built only for sections in
+use, and an invalid value is reported even if a higher layer overrides it.
 """
 
 from __future__ import annotations
@@ -21,11 +21,7 @@ from novacron.config.schema import Settings
 
 
 def validated(layers: Layers, profile: Layer) -> LoadedConfiguration:
-    """The configuration that *layers* make on top of *profile*.
-
-    Raises:
-      ConfigInvalidError: lists every problem.
-    """
+    """Validate and merge *layers* on top of *profile*, or raise ConfigInvalidError."""
     problems = layers.problems + [one for layer in layers.stack for one in validate_layer(layer)]
     merged, warnings = layers.merged(profile), tuple(layers.warnings())
     if not problems:
@@ -43,7 +39,7 @@ def validated(layers: Layers, profile: Layer) -> LoadedConfiguration:
 
 
 def _nested(layer: Layer) -> dict[str, dict[str, Any]]:
-    """*layer* as sections; what stands at a map itself (a wrong type) wins over its names."""
+    """Convert *layer* to nested dicts; an invalid scalar in place of a map hides its entries."""
     tree: dict[str, Any] = {}
     for path, entry in sorted(layer.items(), key=lambda item: -len(item[0])):
         where = tree
@@ -60,7 +56,7 @@ def _section_model(name: str) -> type[BaseModel]:
 
 
 def validate_layer(layer: Layer) -> list[Problem]:
-    """Everything that is wrong with the values of *layer*."""
+    """Return all errors in the values of *layer*."""
     problems: list[Problem] = []
     for section, values in _nested(layer).items():
         try:
@@ -80,21 +76,21 @@ def validate_layer(layer: Layer) -> list[Problem]:
 
 
 def _problem(location: Path, kind: str, layer: Layer) -> Problem:
-    """Turn one of pydantic's errors into ours; *location* may go deeper than our entries."""
+    """Convert a Pydantic error to a Problem; *location* may be deeper than the layer's entries."""
     path = location
     while path and path not in layer:
         path = path[:-1]
     if not path:
-        # A name that is no text pydantic can repeat; the map or section it stands in is.
+        # Pydantic cannot represent this name; fall back to its map or section.
         path = next(path for path in layer if path[:2] == location[:2] or path[0] == location[0])
     entry = layer[path]
     key = keys.find(path)
     assert key is not None
     accepted = keys.accepted_at(key, path)
     if key.reference:
-        found = "its value is not a reference (and is not shown, in case it is the secret itself)"
+        found = "the value is not a reference (it is not shown, in case it is the secret itself)"
     elif len(location) > len(path) and location[-1].isdecimal():
-        found = f"its item {int(location[-1]) + 1} is not accepted"
+        found = f"item {int(location[-1]) + 1} is invalid"
     elif kind.endswith("_type") or kind in ("int_from_float",):
         found = f"{shown(entry.value)} is {_type_words(entry.value)}"
     else:
@@ -104,9 +100,9 @@ def _problem(location: Path, kind: str, layer: Layer) -> Problem:
 
 def _type_words(value: Any) -> str:
     if value is None:
-        return "nothing"
+        return "null"
     if isinstance(value, bool):
-        return "a truth value"
+        return "a boolean"
     if isinstance(value, int | float):
         return "a number"
     if isinstance(value, str):
@@ -115,8 +111,8 @@ def _type_words(value: Any) -> str:
 
 
 def shown(value: Any) -> str:
-    """*value* as an error message repeats it: short, on one line."""
+    """Format *value* for an error message: short and on one line."""
     text = json.dumps(value, ensure_ascii=False, default=repr)
-    # A variable may hold bytes that are no text.
+    # A variable may contain bytes that are not valid UTF-8.
     text = text.encode("utf-8", "backslashreplace").decode("utf-8")
     return text if len(text) <= 60 else text[:57] + "..."

@@ -1,4 +1,4 @@
-"""The sections ``vm`` and ``orchestration``; see :mod:`novacron.config.schema` for how."""
+"""The ``vm`` and ``orchestration`` configuration keys."""
 
 from typing import Annotated, Literal
 
@@ -12,70 +12,70 @@ class VmSettings(Section):
 
     accelerator: Literal["auto", "kvm", "tcg"] = Field(
         "auto",
-        description="auto: KVM where a short probe finds it fast, else emulation (tcg). `novacron status` says which and why.",
+        description="auto: KVM if a short probe shows that it is fast, otherwise emulation (tcg). `novacron status` shows which and why.",
     )
     qemu: FilePath | None = Field(
-        None, description="QEMU's program. Unset: qemu-system-x86_64 of the search path."
+        None, description="Path of the QEMU binary. Unset: qemu-system-x86_64 from PATH."
     )
     pools: dict[str, FilePath] = Field(
         default_factory=dict,
-        description="Name to absolute directory of pools that images and disks may lie in, besides local, which is in the data directory.",
+        description="Storage pools for images and disks, as name to absolute directory, in addition to the pool local in the data directory.",
     )
     shared_pools: tuple[str, ...] = Field(
-        (), max_length=64, description="Those of vm.pools that every node mounts."
+        (), max_length=64, description="The pools in vm.pools that every node mounts."
     )
     bridges: tuple[str, ...] = Field(
-        (), max_length=64, description="Bridges of this host that machines may be connected to."
+        (), max_length=64, description="Host bridges that VMs may be attached to."
     )
     memory_overcommit: float = Field(
         1.0,
         ge=0.1,
         le=10,
-        description="Memory that machines may have together, as a multiple of this host's less vm.reserved_memory_bytes.",
+        description="Total memory of VMs, as a multiple of the host's memory minus vm.reserved_memory_bytes.",
     )
     cpu_overcommit: float = Field(
         8.0,
         ge=0.1,
         le=1000,
-        description="Processors that running machines may have together, as a multiple of this host's.",
+        description="Total vCPUs of running VMs, as a multiple of the host's CPUs.",
     )
     reserved_memory_bytes: Size = Field(
         512 * 1024**2,
-        description="Memory kept for the host and the node, in bytes. Another 8 MiB for each GiB of guest memory are kept for page tables.",
+        description="Memory reserved for the host and the node, in bytes. Another 8 MiB per GiB of guest memory is reserved for page tables.",
     )
     reserved_disk_bytes: Size = Field(
         1024**3,
-        description="Free space of a pool that imports, clones and exports leave alone, in bytes.",
+        description="Free space in a pool that imports, clones and exports must not use, in bytes.",
     )
     launcher: FilePath | None = Field(
         None,
-        description="Socket of a launcher that a service manager runs. Unset: the node starts its own, which outlives it.",
+        description="Socket of a VM launcher run by a service manager. Unset: the node starts its own launcher, which outlives the node.",
     )
     network_service: FilePath | None = Field(
         None,
-        description="Socket of the service that creates tap devices for vm.bridges. Unset: the node creates them itself, which takes root or CAP_NET_ADMIN.",
+        description="Socket of the service that creates tap devices for vm.bridges. Unset: the node creates them itself, which requires root or CAP_NET_ADMIN.",
     )
     user: str | None = Field(
         None,
         max_length=32,
-        description="User that QEMU runs as where the node runs as root. Unset: novacron-vm if there is one, else nobody, if that user can reach the data directory.",
+        description="User that QEMU runs as if the node runs as root. Unset: novacron-vm if it exists, otherwise the user `nobody`, provided that user can access the data directory.",
     )
 
 
 class OrchestrationSettings(Section):
-    """Tasks, and how machines are held to what their operators want."""
+    """Tasks, VM placement, and reconciliation of VMs with their desired state."""
 
-    parallel_tasks: int = Field(8, ge=1, le=1000, description="Tasks that may run at once.")
+    parallel_tasks: int = Field(8, ge=1, le=1000, description="Maximum concurrent tasks.")
     parallel_starts: int = Field(
-        4, ge=1, le=1000, description="Machines that are started at once with the node."
+        4, ge=1, le=1000, description="Maximum VMs started concurrently when the node starts."
     )
     ready_timeout: Seconds = Field(
         120.0,
-        description="Seconds that machines are waited for by those to be started after them; then these are started all the same.",
+        description="Seconds that a VM waits for the VMs it starts after; it is then started anyway.",
     )
     shutdown_timeout: Seconds = Field(
         120.0,
-        description="Seconds that a guest has to shut down when its host does; then it is powered off.",
+        description="Seconds that a guest has to shut down during a host shutdown before it is powered off.",
     )
     drain_retry_timeout: Seconds = Field(
         180.0,
@@ -83,30 +83,30 @@ class OrchestrationSettings(Section):
     )
     restart_delay: Seconds = Field(
         1.0,
-        description="Seconds until a machine that ended by itself is started again; doubled each time up to five minutes.",
+        description="Seconds before a VM that exited unexpectedly is restarted; doubles each time, up to five minutes.",
     )
     labels: dict[str, str] = Field(
         default_factory=dict,
-        description="What this host is to be known by, such as rack or disk, for whoever places machines.",
+        description="Labels of this host for VM placement, such as rack or disk.",
     )
     fill_to: float = Field(
         1.0,
         ge=0,
         le=1,
-        description="Share of a host's processors or memory up to which new machines fill it before the next one; 0 spreads them evenly.",
+        description="Fraction of a host's CPUs or memory that new VMs fill before the next host is used; 0 spreads them evenly.",
     )
     by_lifetimes: bool = Field(
         True,
-        description="Whether a machine goes where others are expected to stay as long as it, so that hosts become empty.",
+        description="Whether to place VMs with similar expected lifetimes together, so that hosts become empty.",
     )
     rebalance_after: Annotated[float, "seconds"] = Field(
         0.0,
         ge=0,
         le=86400,
-        description="Seconds that this host must have been fuller than fill_to, with room elsewhere, until a machine leaves it by itself: the one whose move gains most. 0: none does.",
+        description="Seconds that this host must exceed fill_to, with capacity available elsewhere, before the VM whose migration helps most is migrated automatically. 0: disabled.",
     )
     trash_retention: Seconds = Field(
         7 * 86400.0,
-        description="Seconds for which the trash keeps what a restore, a rollback, a fail-over or the removal of a disk displaced. Only time in which the node runs counts.",
+        description="Seconds that the trash keeps data replaced by a restore, rollback, fail-over or disk removal. Only the node's uptime counts.",
     )
-    keep_tasks: int = Field(500, ge=10, le=100000, description="Ended tasks that are kept.")
+    keep_tasks: int = Field(500, ge=10, le=100000, description="Finished tasks to keep.")

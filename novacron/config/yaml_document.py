@@ -1,4 +1,4 @@
-"""YAML into the tree of :mod:`novacron.config.documents`. The only importer of PyYAML."""
+"""Parses YAML into the tree of :mod:`novacron.config.documents`. The only importer of PyYAML."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from novacron.config.documents import Builder, DocumentError, Node, height
 
 
 class PythonParser(yaml.reader.Reader, yaml.scanner.Scanner, yaml.parser.Parser):
-    """Events without libyaml: the same, ten times slower."""
+    """A pure-Python fallback for libyaml's parser, ten times slower."""
 
     def __init__(self, stream: str) -> None:
         yaml.reader.Reader.__init__(self, stream)
@@ -36,7 +36,7 @@ _CONSTANTS = {
 
 
 def scalar(text: str) -> Any:
-    """A plain scalar as YAML 1.2's core schema reads it (section 10.3.2)."""
+    """Parse a plain scalar according to the YAML 1.2 core schema (section 10.3.2)."""
     if text in _CONSTANTS:
         return _CONSTANTS[text]
     if _INTEGER.fullmatch(text):
@@ -48,17 +48,13 @@ def scalar(text: str) -> Any:
 
 
 def parse_yaml(text: str) -> Node:
-    """Read a YAML text of one document.
-
-    Raises:
-      DocumentError: it is not YAML, names a key twice, or is beyond the limits.
-    """
+    """Parse a single YAML document into a tree with positions, or raise DocumentError."""
     try:
         parser = Parser(text)
         return _Tree(parser).document()
     except yaml.MarkedYAMLError as error:
         mark = error.problem_mark or error.context_mark
-        message = error.problem or error.context or "not YAML"
+        message = error.problem or error.context or "invalid YAML"
         line, column = (mark.line + 1, mark.column + 1) if mark else (0, 0)
         raise DocumentError(_explained(message), line, column) from error
     except yaml.reader.ReaderError as error:
@@ -69,19 +65,19 @@ def parse_yaml(text: str) -> Node:
     except yaml.YAMLError as error:
         raise DocumentError(str(error)) from error
     except RecursionError as error:
-        raise DocumentError("nested too deep") from error
+        raise DocumentError("nested too deeply") from error
 
 
 def _explained(message: str) -> str:
-    """libyaml's words, and what they usually mean."""
+    """Append the likely cause to a libyaml error message."""
     if "cannot start any token" in message:
         return f"{message}; indent with spaces, not tabs, and put special characters in quotes"
     if "mapping values are not allowed" in message:
-        return f"{message}; is the line indented too far, or a text with a colon not in quotes?"
+        return f"{message}; check for excess indentation, or an unquoted string with a colon"
     if "expected ',' or" in message:
-        return f"{message}; is a bracket or a quote above not closed?"
+        return f"{message}; check for an unclosed bracket or quote above"
     if "could not find expected ':'" in message or "expected <block end>" in message:
-        return f"{message}; is a line above indented differently from its neighbours?"
+        return f"{message}; check for inconsistent indentation above"
     return message
 
 
@@ -92,7 +88,7 @@ class _Tree:
         self.parser = parser
         self.builder = Builder()
         self.anchors: dict[str, tuple[Node, int]] = {}
-        """Node and how many nodes it holds, itself included."""
+        """Each anchor's node and its size in nodes, including itself."""
 
     def document(self) -> Node:
         self.parser.get_event()  # StreamStart
@@ -104,7 +100,7 @@ class _Tree:
         event = self.parser.get_event()
         if not isinstance(event, yaml.StreamEndEvent):
             raise DocumentError(
-                "a second document begins here; one file holds one", event.start_mark.line + 1, 1
+                "a file may contain only one YAML document", event.start_mark.line + 1, 1
             )
         return node
 
@@ -134,10 +130,10 @@ class _Tree:
         return node
 
     def alias(self, anchor: str | None, line: int, column: int, depth: int) -> Node:
-        # An anchor is noted when its node is complete, so a node cannot hold itself.
+        # An anchor is registered only once its node is complete, which prevents cycles.
         known = self.anchors.get(anchor or "")
         if known is None:
-            raise DocumentError(f"the alias *{anchor} names no complete anchor", line, column)
+            raise DocumentError(f"the alias *{anchor} is undefined or recursive", line, column)
         node, size = known
         self.builder.count(size, line, column)
         self.builder.check_depth(depth + height(node) - 1, line, column)
@@ -152,7 +148,7 @@ class _Tree:
             value = self.node(self.parser.get_event(), depth + 1)
             if isinstance(key.value, dict | list):
                 raise DocumentError(
-                    "a key must be text, not a mapping or a list", key.line, key.column
+                    "a key must be a string, not a mapping or a list", key.line, key.column
                 )
             self.builder.add(found, key.value, key, value)
         return Node(found, line, column)
@@ -160,5 +156,5 @@ class _Tree:
     @staticmethod
     def scalar(event: Any) -> Any:
         if event.tag in (None, "!") and not event.implicit[0]:
-            return event.value  # In quotes, or a block.
+            return event.value  # A quoted or block scalar.
         return event.value if event.tag == f"{_CORE}str" else scalar(event.value)

@@ -1,4 +1,4 @@
-"""The host of a node: detected facts, the node's identity, the check of resources, listening ports."""
+"""A node's host: detected facts, node identity, resource checks and listening ports."""
 
 from __future__ import annotations
 

@@ -16,11 +16,11 @@ from novacron.errors import (
 from novacron.lock import who_may, who_should
 
 PROBE_BYTES = 4096
-"""One block: a full file system refuses it, an empty file it would still take."""
+"""One block, because a full file system can still create an empty file."""
 
 
 class DataDirectoryError(EnvironmentProbeError):
-    """The data directory cannot be used; the second axis says in which way."""
+    """The data directory is unusable; subclasses give the cause."""
 
     code = "environment.data_directory"
 
@@ -46,26 +46,25 @@ class DataDirectoryBrokenError(DataDirectoryError, UnavailableError):
 
 
 def data_directory_error(doing: str, path: Path, exc: OSError) -> DataDirectoryError:
-    """The error for *exc*, met while *doing* ("store the node's identity") something to *path*."""
+    """Convert *exc*, raised while *doing* something to *path*, to a DataDirectoryError."""
     what = f"cannot {doing} ({path})"
     key = "system.data_dir"
     if exc.errno in (errno.EACCES, errno.EPERM):
         return DataDirectoryDeniedError(
             what,
             why=f"permission denied to user {os.geteuid()}; {who_may(path)}",
-            remedy=f"{who_should(path)}, or set system.data_dir to a directory this user may write",
+            remedy=f"{who_should(path)}, or set system.data_dir to a directory this user can write to",
             key=key,
         )
     if exc.errno == errno.EROFS:
         return DataDirectoryReadOnlyError(
             what,
             why="the file system is read-only",
-            remedy="mount it writable (after an error the kernel makes it read-only: see dmesg), "
-            "or set system.data_dir to another file system",
+            remedy="remount the file system read-write (the kernel makes it read-only after an error; see dmesg), or set system.data_dir to another file system",
             key=key,
         )
     if exc.errno in (errno.ENOSPC, errno.EDQUOT):
-        full = "the quota is used up" if exc.errno == errno.EDQUOT else _what_is_full(path)
+        full = "the disk quota is exceeded" if exc.errno == errno.EDQUOT else _what_is_full(path)
         return DataDirectoryFullError(
             what,
             why=full,
@@ -77,27 +76,24 @@ def data_directory_error(doing: str, path: Path, exc: OSError) -> DataDirectoryE
             what,
             why="the directory does not exist"
             if exc.errno == errno.ENOENT
-            else "a parent is a file",
-            remedy="create it, or set system.data_dir",
+            else "a path component is not a directory",
+            remedy="create the directory, or set system.data_dir",
             key=key,
         )
     return DataDirectoryBrokenError(
         what,
         why=exc.strerror or str(exc),
-        remedy="check the disk (dmesg shows the kernel's errors), or set system.data_dir to "
-        "another one",
+        remedy="check the disk (dmesg shows kernel errors), or set system.data_dir to another disk",
         key=key,
     )
 
 
 def check_writable(directory: Path) -> None:
-    """Write, read back and remove a small file. Not synchronised: whether the disk takes data is
-    asked here, whether it keeps it is the business of each durable write.
+    """Write and remove a small file in *directory*; raise DataDirectoryError if that fails.
 
-    Raises:
-      DataDirectoryError: in the class that fits.
+    There is no fsync: this checks only that the disk accepts data, not that it is durable.
     """
-    # A name that the next boot sweeps away (novacron.durable), should this process be killed here.
+    # If this process is killed here, the next boot removes the file (novacron.durable).
     path = directory / f".writable.{os.urandom(4).hex()}.tmp"
     doing = "write to the data directory"
     try:
@@ -122,7 +118,7 @@ def _what_is_full(path: Path) -> str:
     try:
         status = os.statvfs(path if path.exists() else path.parent)
     except OSError:
-        return "no space left on its file system"
+        return "no space left on the file system"
     if status.f_files and not status.f_favail:
-        return "its file system has no inodes left"
-    return f"no space left on its file system ({status.f_bavail * status.f_frsize} bytes free)"
+        return "no inodes left on the file system"
+    return f"no space left on the file system ({status.f_bavail * status.f_frsize} bytes free)"

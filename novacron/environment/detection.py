@@ -1,4 +1,4 @@
-"""The environment component: probes the host in the background, and keeps the network mode."""
+"""The environment component: probes the host in the background and tracks the network mode."""
 
 from __future__ import annotations
 
@@ -35,23 +35,20 @@ if TYPE_CHECKING:
 logger = logging.getLogger("novacron.environment")
 
 PATIENCE = 30.0
-"""Seconds a patient probe waits for the node to be READY; then the boot is over in any case
-(``boot.deadlines.total``)."""
+"""How long deferred probes wait for READY; the default of ``boot.deadlines.total``."""
 
 START_POLL = 0.1
-"""Seconds between looks at whether the node is READY: there is no event for it, and this waits for
-nothing that anybody waits for."""
+"""Polled because there is no event for READY, and the delay is not critical."""
 
 
 class Environment(ObservableComponent):
-    """Facts about the host, and the mode of its network.
+    """Provides facts about the host, and the network mode.
 
-    ``initialize`` starts the probes and returns: :meth:`facts` says what is known so far, and
-    :meth:`wait_facts` waits for the rest. A probe that fails or is late leaves its fact
-    ``unknown`` with the reason; there is never a guess in its place.
+    ``initialize`` starts the probes and returns; :meth:`facts` returns the results so far, and
+    :meth:`wait_facts` waits for the rest. A failed or late probe leaves its fact ``unknown``.
 
-    The network's mode comes from the paths to other nodes. DWCP measures those and calls
-    :meth:`observe_path`; until it does, the mode is what the devices suggest, and says so.
+    The network mode is derived from the path measurements that DWCP passes to :meth:`observe_path`;
+    until then it is estimated from the devices, and reported as unmeasured.
     """
 
     name: ClassVar[str] = "environment"
@@ -71,11 +68,11 @@ class Environment(ObservableComponent):
         self._view = view
         self._machine = Machine(data_directory=str(data_directory.root))
         self._facts: dict[str, Fact] = {}
-        # Outlives a restart, because it knows what still hangs.
+        # Survives a component restart, because it tracks probes that still hang.
         self._prober = Prober(self._machine, settings.probe_timeout)
         self._nursery: trio.Nursery | None = None
         self._told_native = False
-        # Outlives a restart as well: the paths did not change by it.
+        # Also survives a restart, which does not change the paths.
         self._watch: ModeWatch | None = None
 
     async def initialize(self, nursery: trio.Nursery) -> None:
@@ -88,14 +85,13 @@ class Environment(ObservableComponent):
         self._nursery = None
 
     def facts(self) -> Mapping[str, JsonObject]:
-        """Every fact as far as it is known: ``{"state", "value", "reason", "took_ms"}`` by name."""
+        """Return the current facts by name, as ``{"state", "value", "reason", "took_ms"}``."""
         return {name: fact._asdict() for name, fact in self._facts.items()}
 
     async def wait_facts(self) -> Mapping[str, JsonObject]:
-        """:meth:`facts` when none is pending any more; takes ``resources.probe_timeout`` at most.
+        """Wait for all probes, at most ``resources.probe_timeout``, and return :meth:`facts`.
 
-        Raises:
-          FactUnknownError: the component is not running.
+        Raises FactUnknownError if the component is not running.
         """
         self._running()
         self._wanted.set()
@@ -103,12 +99,10 @@ class Environment(ObservableComponent):
         return self.facts()
 
     async def refresh(self) -> Mapping[str, JsonObject]:
-        """Ask everything again and return the facts. Until a new answer is there, the old stands.
+        """Run all probes again and return the facts. Old values remain until they are replaced.
 
-        A call during a round waits for that round, so that callers cannot pile up threads.
-
-        Raises:
-          FactUnknownError: the component is not running.
+        A call during a round joins that round, so callers cannot pile up threads. Raises
+        FactUnknownError if the component is not running.
         """
         self._running()
         if self._round.is_set():
@@ -119,45 +113,43 @@ class Environment(ObservableComponent):
 
     @property
     def mode(self) -> Mode:
-        """The node's network mode now."""
+        """The node's current network mode."""
         return self._modes().mode
 
     def observe_path(self, measure: PathMeasure) -> None:
-        """Take a new measure of a path. May change its mode, and the node's."""
+        """Record a new path measurement, which may change the path's and the node's mode."""
         self._modes().observe(measure, rdma=self.rdma_present())
 
     def forget_path(self, peer: str) -> None:
-        """The path to *peer* is not measured any more. Harmless for one that never was."""
+        """Stop tracking the path to *peer*, if it is tracked."""
         self._modes().forget(peer)
 
     def review_modes(self) -> None:
-        """Call once in a while: a mode that was held until it had cooled down may change without a
-        new measure, and facts about devices may be known now."""
+        """Re-evaluate the network modes; call periodically, as cool-downs end and facts arrive."""
         watch = self._modes()
         self._tell_devices(watch)
         watch.review()
 
     def path_mode(self, peer: str) -> PathMode | None:
-        """The mode of the path to *peer*; None where nothing was told of it."""
+        """Return the network mode of the path to *peer*, or None if it was never observed."""
         return self._modes().path(peer)
 
     def mode_is_near(self, peer: str, newest_us: float) -> bool:
-        """Whether, with a newest round trip of *newest_us*, the path's mode may be about to change,
-        so that measuring more of it is worth a few packets."""
+        """Return whether a round trip of *newest_us* suggests that the path's mode may change."""
         return self._modes().is_near(peer, newest_us)
 
     def mode_report(self) -> JsonObject:
-        """The node's mode, every path with its measures and scores, and the latest switches."""
+        """Return the node's mode, each path's measurements and scores, and recent switches."""
         self.review_modes()
         return self._modes().as_json()
 
     def rdma_present(self) -> bool | None:
-        """Whether this node has an RDMA device; None where that is not known."""
+        """Return whether this node has an RDMA device, or None if that is unknown."""
         devices = self._rdma_devices()
         return None if devices is None else bool(devices)
 
     def _modes(self) -> ModeWatch:
-        """Made when it is first asked for: no boot waits for its import."""
+        """Return the network mode tracker, importing it on first use to keep boot fast."""
         if self._watch is None:
             from novacron.environment.modes.watch import ModeWatch
 
@@ -188,7 +180,7 @@ class Environment(ObservableComponent):
         unknown = [name for name, fact in self._facts.items() if fact.state == "unknown"]
         if not unknown:
             return Health(HealthState.HEALTHY, details={"facts": len(self._facts)})
-        # Not degraded: a machine that does not tell is a fact too, and nothing serves worse.
+        # Not degraded: an unknown fact does not impair any service.
         return Health(
             HealthState.HEALTHY,
             f"{len(unknown)} of {len(self._facts)} facts unknown: {', '.join(unknown)}",
@@ -206,8 +198,7 @@ class Environment(ObservableComponent):
         }
 
     def _tell_native(self) -> None:
-        """Say once, and before READY, that the compiled part is missing: facts that are unknown for
-        that reason are in nobody's way, so nobody would notice."""
+        """Warn once, before READY, if the C library is missing, which would go unnoticed."""
         if self._told_native:
             return
         try:
@@ -219,9 +210,9 @@ class Environment(ObservableComponent):
     def _running(self) -> trio.Nursery:
         if self._nursery is None:
             raise FactUnknownError(
-                "the environment cannot be asked",
-                why="its component is not running",
-                remedy="look at its failure in `novacron status`",
+                "cannot probe the host",
+                why="the environment component is not running",
+                remedy="run `novacron status` to see why",
             )
         return self._nursery
 

@@ -1,9 +1,8 @@
-"""Facts about the host, and the runner of the probes that find them.
+"""Facts about the host, and the runner of the probes that detect them.
 
-All probes together take a few milliseconds on a healthy machine, less than starting a thread for
-each and passing the interpreter's lock around among them. So one thread begins with them all, and
-only when it has not come to the end within :data:`GRACE` does each probe that still waits get a
-thread of its own. A probe that hangs thus holds up the others by that much, and no more.
+On a healthy host all probes together take a few milliseconds, less than a thread for each would
+cost. So one thread runs them all, and only if it is not done within :data:`GRACE_SECONDS` does each
+remaining probe get its own thread. A hung probe delays the others by no more than that.
 """
 
 from __future__ import annotations
@@ -25,19 +24,18 @@ Value = Any
 
 
 class FactUnknownError(EnvironmentProbeError, UnavailableError):
-    """A probe cannot say: its fact is unknown, for the reason in this error."""
+    """A probe cannot determine its fact; this error gives the reason."""
 
     code = "environment.fact_unknown"
 
 
 class Probe(Record):
-    """One question to the machine. ``ask`` runs in a worker thread and may block; whatever it
-    raises makes the fact unknown."""
+    """A host probe. ``detect`` runs in a worker thread; any exception makes the fact unknown."""
 
     name: str
     ask: Callable[[Machine], Value]
     patient: bool = False
-    """May wait until the node is READY: imports something heavy that nobody needs before."""
+    """Whether to wait until the node is READY, because the probe has a slow import."""
 
 
 class Fact(Record):
@@ -52,32 +50,32 @@ PENDING = Fact("pending")
 
 
 GRACE = 0.02
-"""Seconds. Five times what one thread needs for all probes, and a hundredth of their deadline."""
+"""Five times what one thread needs for all probes, and a hundredth of their timeout."""
 
 
 class Prober:
-    """Runs probes in threads, each within *timeout* seconds, and remembers which of them still hang."""
+    """Runs probes in threads with a *timeout* in seconds, and tracks those that still hang."""
 
     def __init__(self, machine: Machine, timeout: float) -> None:
         self._machine = machine
         self._timeout = timeout
         self.hanging: dict[str, float] = {}
-        """The probes whose thread has not returned, with the time at which their round began."""
+        """Probes whose thread has not returned, with the start time of their round."""
 
     async def run(self, probes: Iterable[Probe], facts: dict[str, Fact]) -> None:
-        """Put a fact for each probe into *facts*; takes the timeout and :data:`GRACE` at most."""
+        """Run *probes* and store the results in *facts*, within the timeout plus the grace time."""
         now = trio.current_time()
         waiting: deque[Probe] = deque()
         for probe in probes:
             if (since := self.hanging.get(probe.name)) is None:
                 waiting.append(probe)
             else:
-                # Another thread on the same obstacle would only hang beside the first.
+                # Another thread would only hang in the same place.
                 reason = f"an earlier probe has been hanging for {now - since:.0f} s"
                 facts[probe.name] = Fact("unknown", reason=reason)
         unanswered = {probe.name for probe in waiting}
         lock, ended = threading.Lock(), trio.Event()
-        # For this round alone: threads that hang since an earlier one must not starve it.
+        # One limiter per round, so that threads hung since an earlier round do not starve it.
         limiter = trio.CapacityLimiter(len(waiting) + 1)
 
         def work() -> None:
@@ -109,11 +107,11 @@ class Prober:
                 for _ in range(len(waiting)):
                     nursery.start_soon(thread)
         finally:
-            with lock:  # threads may outlive the round; their answers are dropped from here on
+            with lock:  # Threads may outlive the round; their results are dropped from now on.
                 late = list(unanswered)
                 unanswered.clear()
                 waiting.clear()
-        reason = f"no answer within {self._timeout:g} s"
+        reason = f"timed out after {self._timeout:g} s"
         facts.update(dict.fromkeys(late, Fact("unknown", None, reason, self._timeout * 1000)))
 
 
@@ -126,6 +124,5 @@ def _answer(probe: Probe, machine: Machine) -> Fact:
         where = f": {exc.filename}" if exc.filename else ""
         return Fact("unknown", reason=f"{exc.strerror or exc}{where}")
     except Exception as exc:
-        # A probe parses what a kernel of the future, or a broken container, shows it. Whatever it
-        # trips over must not stop a boot; the reason shows in the fact.
+        # Unexpected output from a newer kernel or a broken container must not stop the boot.
         return Fact("unknown", reason=f"{type(exc).__name__}: {exc}")

@@ -12,19 +12,18 @@ CPUS = (4, 8, 32)
 MEMORY_BYTES = (8 * GIB, 16 * GIB, 64 * GIB)
 DISK_BYTES = (100 * GIB, 500 * GIB, 2048 * GIB)
 NETWORK_BPS = (10**9, 10**10, 10**11)
-"""Where minimum, recommended and enterprise begin. The minimum that is enforced is configured."""
+"""Thresholds of minimum, recommended and enterprise. The enforced minimum is configured."""
 
 ALLOWANCE = 0.07
-"""How much less than its label a host may show. Firmware and kernel keep 2 to 5 % of the memory,
-a file system 2 % of its device for itself, and disks are sold in powers of ten: without this a host
-bought to the letter of the table would be refused."""
+"""Fraction by which a host may fall short of its nominal size. Firmware and kernel reserve 2 to 5 %
+of memory, a file system 2 % of its device, and disks are sold in powers of ten."""
 
 
 class Measured(Record):
     """The resources that the node may use; None where unknown."""
 
     cpus: float | None = None
-    """After affinity and cgroup quota, so perhaps 1.5."""
+    """After affinity and cgroup quota, so it may be fractional."""
     memory_bytes: int | None = None
     disk_bytes: int | None = None
     network_bps: int | None = None
@@ -37,8 +36,7 @@ class Shortfall(Record):
 
 
 def classify(measured: Measured) -> dict[str, str]:
-    """The class by resource, and under ``host`` the lowest of them; ``unknown`` where not measured,
-    which leaves the host's class to the others."""
+    """Return the class of each resource (or ``unknown``), and the lowest known one as ``host``."""
     grades = {
         "cpus": _grade(measured.cpus, CPUS, 0.0),
         "memory": _grade(measured.memory_bytes, MEMORY_BYTES, ALLOWANCE),
@@ -51,8 +49,7 @@ def classify(measured: Measured) -> dict[str, str]:
 
 
 def shortfalls(measured: Measured, minimum: ResourcesSettings) -> list[Shortfall]:
-    """Where the host has less than the minimum, beyond :data:`ALLOWANCE`. What was not measured is
-    not held against it."""
+    """Return the measured resources that are below the minimum, beyond :data:`SIZE_TOLERANCE`."""
     found = []
     if measured.cpus is not None and measured.cpus < minimum.min_cpus:
         found.append(
@@ -68,7 +65,7 @@ def shortfalls(measured: Measured, minimum: ResourcesSettings) -> list[Shortfall
 
 
 def size(count: int) -> str:
-    """Bytes for people: ``7.6 GiB``."""
+    """Format a byte count for display, such as ``7.6 GiB``."""
     value = float(count)
     for unit in ("bytes", "KiB", "MiB", "GiB"):
         if value < 1024:
