@@ -40,7 +40,7 @@ def _fleet(hosts: Sequence[Host], full: float) -> Fleet:
 def host_of(status: HostStatus, machines: Iterable[JsonObject], barred: str = "") -> Host:
     """Convert a host's status to a placement input. *barred* is why it accepts no VMs."""
     if status.cordoned:
-        barred = "it is cordoned" + (f": {status.reason}" if status.reason else "")
+        barred = "node is cordoned" + (f": {status.reason}" if status.reason else "")
     machines = list(machines)
     speed = status.network_bps or inf
     free = {

@@ -205,7 +205,7 @@ class Drains:
             ):
                 break
             log.warning("the drain will retry: %s", _reasons(stayed))
-            context.progress("waiting to retry", len(moved), total, "machines")
+            context.progress("waiting to retry", len(moved), total, "VMs")
             await trio.sleep(pause_seconds)
             pause_seconds = min(LONGEST_RETRY_SECONDS, 2 * pause_seconds)
             pending = [one for one in self._machines(for_shutdown=True) if one.id in again]
