@@ -39,20 +39,18 @@ if TYPE_CHECKING:
 log = logging.getLogger("novacron.monitoring")
 
 LAG_INTERVAL = 1.0
-"""Seconds between two looks at the loop: often enough to catch a stall of a scrape interval,
-seldom enough to cost an idle node nothing."""
+"""Often enough to catch a stall within a scrape interval, yet free for an idle node."""
 
 SCRAPE_TIMEOUT = 10.0
-"""Prometheus's own default scrape_timeout: past it nobody waits for the answer."""
+"""Prometheus's default scrape_timeout."""
 
 MAX_CONNECTIONS = 64
 """A few Prometheus servers and a person with curl."""
 
 MAX_WAITING_SPANS = 8192
-"""While the collector is away; later ones are dropped."""
+"""Spans queued while the collector is unavailable; later ones are dropped."""
 
 LAST_SPANS_TIMEOUT = 2.0
-"""Seconds that a stop waits for the collector."""
 
 READY_LOOK = 0.1
 
@@ -62,20 +60,22 @@ _spans = observe.Counter(
     ("outcome",),
 )
 _lag = observe.Gauge(
-    "novacron_trio_loop_lag_seconds", "How late the loop last woke a task that slept."
+    "novacron_trio_loop_lag_seconds", "Latest event loop lag: how late a sleeping task was woken."
 )
 _lag_spread = observe.Histogram(
     "novacron_trio_loop_lag_distribution_seconds",
-    "How late the loop wakes tasks that sleep, sampled each second.",
+    "Event loop lag, sampled each second.",
 )
 _scrape_seconds = observe.Gauge(
-    "novacron_metrics_scrape_seconds", "Time the scrape before this one took."
+    "novacron_metrics_scrape_seconds", "Duration of the previous scrape."
 )
 
 
 class Monitoring(ReloadableComponent, ObservableComponent):
-    """Serves the node's metrics in Prometheus text and OpenMetrics, without authentication: it
-    binds loopback unless told otherwise, and holds no secret. It serves on while the node drains."""
+    """Serves the node's metrics as Prometheus text and OpenMetrics, also during a drain.
+
+    There is no authentication: it binds to loopback by default and exposes no secrets.
+    """
 
     name: ClassVar[str] = "monitoring"
     phase: ClassVar[Phase] = Phase.SERVICES
@@ -105,20 +105,15 @@ class Monitoring(ReloadableComponent, ObservableComponent):
         self._exporter: Exporter | None = None
         self._alerting: Alerting | None = None
         self._rule_set: RuleSet | None = None
-        """The rules in force, also while the component is down. None: not read yet."""
+        """The active rules, kept while the component is down. None until they are read."""
         self._edit_unreported = False
-        """A changed key had the files read, so :meth:`reread` will find nothing new in them."""
+        """Set if a key change already reloaded the files, so that :meth:`reread` reports it."""
         self._reading_rules = trio.Lock()
         self._alerts_wanted = trio.Event()
         self._alerts_loaded = trio.Event()
 
     async def initialize(self, nursery: trio.Nursery) -> None:
-        """Bind and serve.
-
-        Raises:
-          PortTakenError, PortDeniedError, AddressUnavailableError, AddressInvalidError: see
-            :func:`~novacron.environment.ports.open_listening`.
-        """
+        """Start serving metrics. Raises the errors of :func:`open_listening`."""
         settings = self._settings
         listener = await open_listening(
             Listener("monitoring", settings.listen_address, settings.port), again=self._port
@@ -136,7 +131,7 @@ class Monitoring(ReloadableComponent, ObservableComponent):
             nursery.start_soon(self._evaluate_alerts)
 
     async def alerting(self) -> Alerting | None:
-        """None: no alerts are evaluated."""
+        """Return the alerting service once it is loaded, or None if alerts are disabled."""
         if self._server is None or not self._settings.alerts.enabled:
             return None
         self._alerts_wanted.set()
@@ -144,13 +139,13 @@ class Monitoring(ReloadableComponent, ObservableComponent):
         return self._alerting
 
     async def reload(self, settings: MonitoringSettings) -> None:
-        """Raises RulesRejectedError."""
+        """Apply changed alert rule settings. Raises RulesRejectedError."""
         if settings.alerts.enabled and settings != self._settings:
             self._edit_unreported |= await self._replace_rules(settings)
         self._settings = settings
 
     async def reread(self, key: str) -> FileChange:
-        """Raises RulesRejectedError."""
+        """Reread the alert rule files. Raises RulesRejectedError."""
         alerts = self._settings.alerts
         edited, self._edit_unreported = self._edit_unreported, False
         if alerts.enabled and alerts.rule_files:
@@ -158,7 +153,7 @@ class Monitoring(ReloadableComponent, ObservableComponent):
         return FileChange(applied=[key] if edited else [])
 
     async def _replace_rules(self, settings: MonitoringSettings) -> bool:
-        """Put the rules of *settings* in force. Returns whether the files were edited since the last time."""
+        """Activate the alert rules of *settings*; return whether the files were edited."""
         await trio.to_thread.run_sync(import_module, "novacron.monitoring.alerts.rereading")
         from novacron.monitoring.alerts.rereading import reread_rules
 
@@ -203,7 +198,7 @@ class Monitoring(ReloadableComponent, ObservableComponent):
                 await self._exporter.flush()
 
     async def _ready(self) -> float:
-        """Wait for READY, which imports would delay; returns the seconds that the boot took."""
+        """Wait for READY, which imports would delay, and return the boot time in seconds."""
         while (seconds := self._node.ready_seconds) is None:  # noqa: ASYNC110
             await trio.sleep(READY_LOOK)
         return seconds
@@ -226,7 +221,7 @@ class Monitoring(ReloadableComponent, ObservableComponent):
 
     async def _evaluate_alerts(self) -> None:
         if not self._settings.alerts.rule_files:
-            # A node has better things to do at its start; but faults in files are best told at once.
+            # Defer the work past startup, unless custom rule files need checking at once.
             with trio.move_on_after(self._settings.alerts.interval):
                 await self._alerts_wanted.wait()
         await self._ready()
@@ -275,7 +270,7 @@ class Monitoring(ReloadableComponent, ObservableComponent):
                 send,
                 405,
                 "Method Not Allowed",
-                "metrics are read with GET",
+                "use GET to read the metrics",
                 code="monitoring.method",
                 headers=[(b"allow", b"GET, HEAD")],
             )
@@ -296,7 +291,7 @@ class Monitoring(ReloadableComponent, ObservableComponent):
                 send,
                 503,
                 "Service Unavailable",
-                "the metrics could not be rendered in time",
+                "rendering the metrics timed out",
                 code="monitoring.deadline",
                 headers=[(b"retry-after", b"1")],
             )

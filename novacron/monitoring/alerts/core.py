@@ -1,4 +1,4 @@
-"""The life of an alert (pending, firing, resolved), computed from samples and the time."""
+"""Computes alert states (pending, firing, resolved) from samples and the time."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ class Rule(Record):
 
 class Alert(Record):
     labels: dict[str, str]
-    """With ``alertname``."""
+    """Includes ``alertname``."""
     annotations: dict[str, str]
     state: str
     """``pending``, ``firing`` or ``resolved``."""
@@ -42,18 +42,18 @@ class Alert(Record):
 
     @property
     def rank(self) -> int:
-        """In :data:`SEVERITIES`. One of another name is the highest, so that it is not held back."""
+        """The index in :data:`SEVERITIES`; an unknown severity ranks highest, so it is sent."""
         severity = self.labels.get("severity", "").lower()
         return SEVERITIES.index(severity if severity in SEVERITIES else "critical")
 
 
 def _ranges(rules: Sequence[Rule]) -> dict[str, float]:
-    # Sorted, so that the longest range of each metric stays.
+    # Sorted, so that the longest range of each metric wins.
     return dict(sorted(pair for rule in rules for pair in rule.query.ranges.items()))
 
 
 class Evaluation:
-    """The alerts of *rules*, in a process that runs *since* then."""
+    """Tracks the alerts of *rules* in a process that started at *since*."""
 
     def __init__(self, rules: Sequence[Rule], since: float) -> None:
         self.rules = rules
@@ -62,17 +62,16 @@ class Evaluation:
         self.problems: list[str] = []
 
     def replace_rules(self, rules: Sequence[Rule]) -> None:
-        """Alerts of rules that stay keep their state; the next step resolves the others."""
+        """Replace the rules. Alerts of removed rules resolve at the next step."""
         self.rules = rules
         self._history.change_ranges(_ranges(rules))
 
     def step(
         self, now: float, samples: Iterable[Sample], held: Collection[Labels] = ()
     ) -> list[Alert]:
-        """Returns the alerts that have begun to fire, or are resolved.
+        """Evaluate the rules on new samples; return the alerts that began firing or resolved.
 
-        Args:
-          held: Active alerts that stay as they are whatever the samples say, if their rule exists.
+        Active alerts in *held* keep their state regardless of the samples, if their rule exists.
         """
         self._history.add(now, samples)
         active: dict[Labels, Alert] = {}
@@ -81,7 +80,7 @@ class Evaluation:
             try:
                 found = rule.query.evaluate(self._history)
             except ValueError as exc:
-                problems.append(f"{rule.name} cannot be evaluated: {exc}")
+                problems.append(f"cannot evaluate rule {rule.name}: {exc}")
                 active |= {key: one for key, one in self.active.items() if one.name == rule.name}
                 continue
             for labels, value in found.items():

@@ -1,4 +1,4 @@
-"""The part of PromQL that alert rules need, over the recent samples of one node."""
+"""The PromQL subset that alert rules need, evaluated on one node's recent samples."""
 
 from __future__ import annotations
 
@@ -19,15 +19,10 @@ Points = Sequence[tuple[float, float]]
 """Times and values, oldest first."""
 
 LONGEST_RANGE = 86400.0
-"""Seconds. Samples are kept in memory."""
 
 
 class History:
-    """Samples of the metrics that *ranges* names, each for so many seconds.
-
-    Args:
-      since: a time at which all counters were 0.
-    """
+    """Recent samples of each metric in *ranges* (seconds). All counters were 0 at *since*."""
 
     def __init__(self, ranges: Mapping[str, float], since: float) -> None:
         self._ranges = ranges
@@ -38,7 +33,7 @@ class History:
         self._unsampled: set[str] = set()
 
     def change_ranges(self, ranges: Mapping[str, float]) -> None:
-        """Keep the metrics of *ranges* from now on, with the samples that are there."""
+        """Change which metrics are retained and for how long, keeping existing samples."""
         self._unsampled |= ranges.keys() - self.series.keys()
         self._ranges = ranges
         self.series = {name: self.series.get(name, {}) for name in ranges}
@@ -50,7 +45,7 @@ class History:
             for labels, points in list(series.items()):
                 while points and points[0][0] < now - self._ranges[name]:
                     points.popleft()
-                # Where the clock was set back, what is known lies in the future.
+                # If the clock was set back, the stored samples are in the future.
                 if now <= before or not points:
                     del series[labels]
         for name, labels, value in samples:
@@ -64,11 +59,11 @@ class History:
 
 
 Evaluate = Callable[[History], Any]
-"""Gives a :data:`Vector` or a float."""
+"""Returns a :data:`Vector` or a float."""
 
 
 def _increase(points: Points, start: float, end: float) -> float | None:
-    """Extrapolated to the edges of the range as Prometheus does, so that thresholds mean the same."""
+    """Return a counter's increase, extrapolated to the range's edges as Prometheus does."""
     if len(points) < 2:
         return None
     grown = sum(new - old if new >= old else new for (_, old), (_, new) in pairwise(points))
@@ -85,7 +80,7 @@ def _divide(left: float, right: float) -> float:
 
 
 def _without_nan(values: list[float]) -> list[float]:
-    """For min and max, which are NaN only if all values are."""
+    """Drop NaN values unless all are NaN, as min and max require."""
     return [value for value in values if not math.isnan(value)] or values
 
 
@@ -133,19 +128,15 @@ _COMPARISONS = {
 
 
 class Query:
-    """An expression whose result is a vector.
-
-    Raises:
-      ValueError: *text* is no PromQL, or uses what only Prometheus has.
-    """
+    """A compiled PromQL expression. Raises ValueError if *text* is invalid or unsupported."""
 
     def __init__(self, text: str) -> None:
         self.text = text
         self.ranges: dict[str, float] = {}
-        """The metrics that it reads, and how many seconds back."""
+        """The range in seconds of each metric that the query reads."""
         self.evaluate: Callable[[History], Vector] = self._compile(syntax.parse(text))
         if not self.ranges:
-            raise ValueError("it names no metric")
+            raise ValueError("the expression names no metric")
 
     def _compile(self, node: syntax.Expr) -> Evaluate:
         match node:
@@ -245,7 +236,7 @@ def _of_sets(name: str, left: Vector, right: Vector, key: Callable[[Labels], Lab
 def _of_values(
     name: str, left: Vector | float, right: Vector | float, key: Callable[[Labels], Labels]
 ) -> Vector | float:
-    """Raises ValueError: several series match one."""
+    """Apply an arithmetic or comparison operator. Raises ValueError on an ambiguous match."""
     if not isinstance(left, dict):
         if not isinstance(right, dict):
             return _ARITHMETIC[name](left, right)
@@ -263,7 +254,7 @@ def _of_values(
 def _matched(
     name: str, left: Vector, right: Vector, key: Callable[[Labels], Labels]
 ) -> dict[Labels, tuple[float, float]]:
-    """As in Prometheus, duplicates on the left are an error only if several reach the result."""
+    """Pair up the series of two vectors by label, rejecting duplicates as Prometheus does."""
     theirs = {key(labels): value for labels, value in right.items()}
     if left and len(theirs) < len(right):
         raise ValueError(f"several series on the right of {name} match the same labels")
@@ -295,7 +286,7 @@ def _matcher(matcher: syntax.Matcher) -> Callable[[Labels], bool]:
 
 
 def _from_re2(pattern: str) -> str:
-    """Spell out the POSIX classes within brackets, which Python lacks. Raises KeyError: it is negated."""
+    """Expand the POSIX classes of an RE2 pattern for Python. Raises KeyError if one is negated."""
 
     def spell(brackets: re.Match[str]) -> str:
         return re.sub(r"(?<=.)\[:(\^?\w+):\]", lambda name: _POSIX_CLASSES[name[1]], brackets[0])
@@ -304,4 +295,4 @@ def _from_re2(pattern: str) -> str:
 
 
 def _unsupported(what: str) -> ValueError:
-    return ValueError(f"only Prometheus evaluates {what}")
+    return ValueError(f"{what} is supported only by Prometheus, not by the node")

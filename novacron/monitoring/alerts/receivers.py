@@ -1,4 +1,4 @@
-"""Where alerts are sent: a webhook, a mail server, Alertmanagers."""
+"""Alert receivers: a webhook, a mail server and Alertmanagers."""
 
 from __future__ import annotations
 
@@ -32,9 +32,8 @@ from novacron.monitoring.alerts.state_file import ReceiverState
 log = logging.getLogger("novacron.alerts")
 
 MAX_UNSENT = 1000
-"""Changes that wait for a receiver that is away; older ones are dropped."""
+"""Changes queued for an unavailable receiver; older ones are dropped."""
 RESEND = 60.0
-"""Seconds after which an Alertmanager is told again, as Prometheus does it."""
 
 _deliveries = observe.Counter(
     "novacron_alert_deliveries_total",
@@ -44,13 +43,13 @@ _deliveries = observe.Counter(
 
 
 class Receiver(ABC):
-    """Keeps what it could not deliver for the next time."""
+    """A destination for alerts. Undelivered alerts are retried with the next update."""
 
     kind: ClassVar[str]
 
     def __init__(self, settings: MonitoringSettings, node: str, target: str, url: str = "") -> None:
         self.id = f"{self.kind}-{hashlib.sha256((url or target).encode()).hexdigest()[:16]}"
-        """Its name in the state file; a digest, since a URL may be a secret."""
+        """Key in the state file; a digest, since a URL may be a secret."""
         self._settings = settings
         self._node = node
         self._target = target
@@ -82,12 +81,12 @@ class Receiver(ABC):
             self._remind_at = trio.current_time() + self._repeat - elapsed
 
     def queue(self, changed: Sequence[Alert]) -> None:
-        """Keep these for the next :meth:`update`."""
+        """Queue changed alerts for the next :meth:`update`."""
         self._unsent |= {alert.key: alert for alert in changed if alert.rank >= self._least}
         self._unsent = dict(list(self._unsent.items())[-MAX_UNSENT:])
 
     async def update(self, firing: Mapping[Labels, Alert]) -> None:
-        """Send what is queued with all that is *firing*, if there is news or a reminder is due."""
+        """Send the queued and *firing* alerts if anything changed or a reminder is due."""
         news = dict(self._unsent)
         wanted = {key: one for key, one in firing.items() if one.rank >= self._least}
         alerts = list((news | wanted).values())
@@ -97,17 +96,17 @@ class Receiver(ABC):
             self._remind_at, self._notified_at = trio.current_time() + self._repeat, time.time()
 
     async def test(self, alert: Alert) -> None:
-        """Send *alert* now. It is retried like any other, so that the error ends with its cause."""
+        """Send a test *alert* now. It is retried on failure, so that the error eventually clears."""
         if not await self.send([alert]):
             self._unsent[alert.key] = alert
 
     async def send(self, alerts: Sequence[Alert]) -> bool:
-        """Whether they were taken."""
+        """Send alerts and return whether the receiver accepted them."""
         try:
             await self._send(alerts)
         except NovaCronError as exc:
             if str(exc) != self._failure:
-                log.warning("alerts are not delivered: %s", exc)
+                log.warning("cannot deliver alerts: %s", exc)
             self._failure = str(exc)
         else:
             self._sent_at, self._failure = time.time(), ""
@@ -119,7 +118,7 @@ class Receiver(ABC):
 
     def _record(self, alert: Alert, ends_at: str) -> JsonObject:
         return {
-            # A rule may have summed the node's name away, and each node's alert is its own.
+            # A rule may have aggregated the instance label away, but alerts are per node.
             "labels": {"instance": self._node} | alert.labels,
             "annotations": alert.annotations,
             "startsAt": timestamp(alert.since),
@@ -128,7 +127,7 @@ class Receiver(ABC):
 
 
 class Webhook(Receiver):
-    """Posts what Alertmanager's own webhooks get, and ``text``, which chats show."""
+    """Posts Alertmanager's webhook format, plus a ``text`` field for chat services."""
 
     kind = "webhook"
 
@@ -164,7 +163,7 @@ class Webhook(Receiver):
 
 
 class Alertmanager(Receiver):
-    """Gets every severity, since it routes by itself, and forgets what is not said again."""
+    """Sends all severities to an Alertmanager, and repeats them so that they do not expire."""
 
     kind = "alertmanager"
 
@@ -219,13 +218,13 @@ class Mail(Receiver):
                 if mail.user and mail.password:
                     key = "monitoring.alerts.mail.password"
                     smtp.login(mail.user, delivery.secret(mail.password, key))
-                # No failure: the others would get the same mail again and again.
+                # Not a failure: a retry would send the other recipients duplicates.
                 for address in smtp.send_message(self._message(alerts)):
-                    log.warning("%s takes no mail for %s", mail.server, address)
+                    log.warning("mail server %s rejected recipient %s", mail.server, address)
         except smtplib.SMTPAuthenticationError as exc:
-            raise self._refused("it refuses the user or the password", "password") from exc
+            raise self._refused("the server rejected the user or password", "password") from exc
         except smtplib.SMTPRecipientsRefused as exc:
-            raise self._refused(f"it takes no mail for {', '.join(exc.recipients)}", "to") from exc
+            raise self._refused(f"the server rejected {', '.join(exc.recipients)}", "to") from exc
         except smtplib.SMTPNotSupportedError as exc:
             raise self._refused(str(exc).rstrip("."), "tls") from exc
 

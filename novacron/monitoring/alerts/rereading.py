@@ -1,5 +1,4 @@
-"""Alert rules at a reload. A boot leaves out what it cannot use; a reload has working rules to lose, so it
-rejects files with a new fault, as Prometheus does."""
+"""Reloads alert rules. Unlike a boot, a reload rejects files with new errors, like Prometheus."""
 
 from __future__ import annotations
 
@@ -14,7 +13,7 @@ from novacron.monitoring.alerts.rules import RuleSet, load
 
 
 class RulesRejectedError(MonitoringError, InvalidError):
-    """A reload found rule files that cannot be used in full."""
+    """A reload found errors in the alert rule files."""
 
     code = "monitoring.rules_rejected"
 
@@ -22,12 +21,11 @@ class RulesRejectedError(MonitoringError, InvalidError):
 async def reread_rules(
     in_force: RuleSet | None, running: AlertSettings, wanted: AlertSettings, started_at: float
 ) -> tuple[RuleSet, bool]:
-    """The rules of *wanted*, and whether the files of *running* were edited. *in_force* is None where the
-    node, started at *started_at*, has not read them yet.
+    """Load the *requested* alert rules; also return whether the *running* files were edited.
 
-    Raises RulesRejectedError.
+    *in_force* is None if the node has not read any rules yet. Raises RulesRejectedError.
     """
-    why = f"reading the files takes longer than {READ_TIMEOUT_SECONDS:g} s"
+    why = f"reading the rule files timed out after {READ_TIMEOUT_SECONDS:g} s"
     with trio.move_on_after(READ_TIMEOUT_SECONDS):
         on_disk = await _load(running)
         found = on_disk if wanted == running else await _load(wanted)

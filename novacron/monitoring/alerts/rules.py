@@ -1,4 +1,4 @@
-"""Files of rules in Prometheus's format. A rule that cannot be used is named, and costs no other one."""
+"""Loads rule files in Prometheus's format. An invalid rule is reported and skipped."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ class RuleSet(Record):
     """Why a file or a rule was left out."""
 
     def same_as(self, other: RuleSet) -> bool:
-        """Whether both say the same, whatever comments and layout their files have."""
+        """Return whether two rule sets are equal, ignoring comments and layout."""
 
         def texts(rules: list[Rule]) -> list[tuple[object, ...]]:
             return [
@@ -40,8 +40,7 @@ class RuleSet(Record):
 
 
 def load(files: Sequence[str] = (), ignore: Sequence[str] = ()) -> RuleSet:
-    """The shipped rules and those of *files*, which replace earlier files' rules of the same name; and
-    what is wrong with them. Blocks on the disk."""
+    """Load the shipped alert rules and those of *files*; later ones override by name. Blocks."""
     rules: list[Rule] = []
     problems: list[str] = []
     for path in (SHIPPED, *map(Path, files)):
@@ -55,12 +54,12 @@ def load(files: Sequence[str] = (), ignore: Sequence[str] = ()) -> RuleSet:
             try:
                 found.append(_rule(entry))
             except ValueError as exc:
-                problems.append(f"rule {entry.get('alert') or number} of {path} is left out: {exc}")
+                problems.append(f"skipping rule {entry.get('alert') or number} of {path}: {exc}")
         replaced = {rule.name for rule in found}
         rules = [rule for rule in rules if rule.name not in replaced] + found
     for name in ignore:
         if all(rule.name.lower() != name.lower() for rule in rules):
-            problems.append(f"there is no rule {name} [monitoring.alerts.ignore]")
+            problems.append(f"rule {name} not found [monitoring.alerts.ignore]")
         rules = [rule for rule in rules if rule.name.lower() != name.lower()]
     return RuleSet(rules, problems)
 
@@ -72,21 +71,23 @@ def _entries(path: Path) -> list[dict[str, Any]]:
     except ConfigUnreadableError as exc:
         raise ValueError(exc.why) from exc
     except UnicodeError as exc:
-        raise ValueError("it is neither UTF-8 nor UTF-16") from exc
+        raise ValueError("the file is neither UTF-8 nor UTF-16") from exc
     except DocumentError as exc:
         raise ValueError(f"line {exc.line}: {exc.message}") from exc
     except (KeyError, TypeError) as exc:
-        raise ValueError("it must have a list `groups`, each with a list `rules`") from exc
+        raise ValueError("the file must have a list `groups`, each with a list `rules`") from exc
 
 
 def _rule(entry: dict[str, Any]) -> Rule:
     if unknown := entry.keys() - _KEYS:
-        raise ValueError(f"it has `{min(unknown)}`, and a node knows {', '.join(_KEYS)}")
+        raise ValueError(
+            f"unsupported key `{min(unknown)}`; the supported keys are {', '.join(_KEYS)}"
+        )
     if not entry.get("alert") or not entry.get("expr"):
-        raise ValueError("it needs `alert` and `expr`")
+        raise ValueError("`alert` and `expr` are required")
     seconds = text.seconds(str(entry.get("for") or "0s"))
     if seconds is None:
-        raise ValueError("`for` must be a time with its unit, such as 5m")
+        raise ValueError("`for` must be a duration with a unit, such as 5m")
     labels, annotations = _templates(entry, "labels"), _templates(entry, "annotations")
     return Rule(str(entry["alert"]), Query(str(entry["expr"])), seconds, labels, annotations)
 
@@ -94,7 +95,7 @@ def _rule(entry: dict[str, Any]) -> Rule:
 def _templates(entry: dict[str, Any], key: str) -> dict[str, str]:
     found = entry.get(key) or {}
     if not isinstance(found, dict) or not all(re.fullmatch(r"(?a)(?!\d)\w+", one) for one in found):
-        raise ValueError(f"`{key}` must map names of letters, digits and _ to texts")
+        raise ValueError(f"`{key}` must map names of letters, digits and _ to strings")
     templates = {name: str(value) for name, value in found.items()}
     for template in templates.values():
         expand(template, {}, 0.0)

@@ -1,4 +1,4 @@
-"""Evaluates the rules again and again, and tells the log and the receivers what changes."""
+"""Evaluates alert rules periodically, and reports changes to the log and the receivers."""
 
 from __future__ import annotations
 
@@ -27,16 +27,16 @@ and peers appear only after READY; without them an alert would resolve, and then
 
 
 class NoReceiverError(MonitoringError, ConflictError):
-    """Delivery is to be tested, and the configuration names nobody to deliver to."""
+    """A test alert was requested, but no receiver is configured."""
 
     code = "monitoring.no_receiver"
 
 
 class Alerting:
-    """The alerts of the *node* that runs *since* then. To make it blocks on the disk.
+    """Evaluates and delivers the alerts of a *node* that started at *since*.
 
-    *rule_set* is what the settings' rule files held when they were read; by default they are read now.
-    The file at *state_path* carries alerts over a restart.
+    The constructor blocks on the disk, and reads the rule files unless *rule_set* is given. The
+    file at *state_path* preserves alerts across restarts.
     """
 
     def __init__(
@@ -67,7 +67,7 @@ class Alerting:
         self._rules_replaced = trio.Event()
 
     async def replace_rules(self, rule_set: rules.RuleSet) -> None:
-        """Evaluate these rules, at once and from now on."""
+        """Replace the alert rules and evaluate them at once."""
         async with self._stepping:
             found, self.problems = rule_set
             self._evaluation.replace_rules(found)
@@ -95,14 +95,14 @@ class Alerting:
         await self._file.save(AlertState(list(self._evaluation.active.values()), states))
 
     def _resume(self) -> float:
-        """Give the receivers their saved state; returns when the warm-up ends, on Trio's clock."""
+        """Restore the receivers' saved state; return when the warm-up ends, on Trio's clock."""
         for receiver in self._receivers:
             if (state := self._restored.receivers.get(receiver.id)) is not None:
                 receiver.restore(state)
         return trio.current_time() + max(MIN_WARM_UP_SECONDS, 2 * self._interval)
 
     async def evaluate(self) -> list[Alert]:
-        """Returns the alerts that have changed, which are queued for the receivers."""
+        """Evaluate the rules once; queue and return the alerts that changed."""
         if self._warm_at is None:
             self._warm_at = self._resume()
         warming = trio.current_time() < self._warm_at
@@ -167,7 +167,7 @@ class Alerting:
         }
 
     async def test(self, caller: str) -> JsonObject:
-        """Send an alert that means nothing to each receiver. Raises NoReceiverError."""
+        """Send a test alert to each receiver. Raises NoReceiverError."""
         if not self._receivers:
             raise NoReceiverError(
                 "cannot send a test alert",
@@ -175,7 +175,7 @@ class Alerting:
                 remedy="set monitoring.alerts.webhook, .alertmanagers or .mail, and restart the node",
             )
         labels = {"alertname": "NovaCronTest", "severity": "warning", "job": "novacron"}
-        summary = f"{caller} tests the alerts of {self._node}; nothing is wrong"
+        summary = f"test alert from {self._node}, requested by {caller}; no action is needed"
         alert = Alert(labels, {"summary": summary}, "firing", time.time())
         async with trio.open_nursery() as nursery:
             for receiver in self._receivers:
@@ -184,8 +184,7 @@ class Alerting:
 
 
 def _scraped(exposed: Mapping[str, str], target: Mapping[str, str]) -> Labels:
-    """The labels that Prometheus stores for a sample: none that is empty, and ``exported_`` before
-    each that collides with one of the *target*."""
+    """Return a sample's labels as Prometheus stores them: none empty, collisions renamed."""
     labels = {name: value for name, value in exposed.items() if value}
     for name in target.keys() & labels.keys():
         renamed = name

@@ -1,4 +1,4 @@
-"""What a restart must not forget about alerts: which are active, and what each receiver has got."""
+"""Persists active alerts and each receiver's delivery state across restarts."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ from novacron.record import Record
 log = logging.getLogger("novacron.alerts")
 
 WRITE_TIMEOUT_SECONDS = 5.0
-"""A disk that hangs must not hold back the alert about it."""
+"""A hung disk must not delay the alert about it."""
 
 
 class ReceiverState(Record):
     unsent: list[Alert]
     notified_at: float | None
-    """When it last got the firing alerts, in seconds since the epoch; None: it is to get them now."""
+    """Last notification, in seconds since the epoch; None if one is due now."""
 
 
 class AlertState(Record):
@@ -32,7 +32,7 @@ class AlertState(Record):
 
 
 class StateFile:
-    """The file at *path*. It is written only when an alert begins, fires, ends or is delivered."""
+    """The alert state file, written only when an alert begins, fires, ends or is delivered."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -43,7 +43,7 @@ class StateFile:
         """Why the last write failed, until one succeeds."""
 
     def load(self) -> AlertState:
-        """The saved state, or an empty one if the file is missing or unusable. Blocks."""
+        """Read the saved alert state; empty if the file is missing or invalid. Blocks."""
         try:
             body = documents.decode(self._path.read_bytes())
             receivers = {
@@ -54,19 +54,19 @@ class StateFile:
         except FileNotFoundError:
             return AlertState([], {})
         except (OSError, ValueError, KeyError, TypeError) as exc:
-            log.warning("alerts start without their earlier state: %s: %s", self._path, exc)
+            log.warning("cannot restore the alert state from %s: %s", self._path, exc)
             return AlertState([], {})
         self._saved = _essence(state)
         return state
 
     async def save(self, state: AlertState) -> None:
-        """Write *state* if it has changed, also while the node stops. Raises nothing."""
+        """Write *state* if it has changed, even during shutdown. Never raises."""
         essence = _essence(state)
         if essence == self._saved and not self.failure:
             return
         # Before the write: another caller must compare with what will be on the disk.
         self._saved = essence
-        why = f"no answer within {WRITE_TIMEOUT_SECONDS:g} s"
+        why = f"timed out after {WRITE_TIMEOUT_SECONDS:g} s"
         with trio.move_on_after(WRITE_TIMEOUT_SECONDS) as scope:
             scope.shield = True
             try:
@@ -77,7 +77,7 @@ class StateFile:
                 return
             except OSError as exc:
                 why = exc.strerror or str(exc)
-        failure = f"a restart would forget alerts: cannot write {self._path}: {why}"
+        failure = f"alert state would be lost on restart: cannot write {self._path}: {why}"
         if failure != self.failure:
             log.warning("%s", failure)
         self.failure = failure
@@ -97,7 +97,7 @@ def _alerts(stored: list[dict[str, Any]]) -> list[Alert]:
 
 
 def _essence(state: AlertState) -> object:
-    """*state* without annotations, whose values may differ at each evaluation."""
+    """Return the alert state without annotations, which may change at each evaluation."""
 
     def of(alerts: list[Alert]) -> object:
         return {(alert.key, alert.state, alert.since) for alert in alerts}

@@ -1,4 +1,4 @@
-"""The part of Prometheus's templates that annotations need: labels, and the value in a few forms."""
+"""The subset of Prometheus templates that annotations need: labels and formatted values."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ _FORMS: dict[str, Callable[[float], str]] = {
 
 
 def expand(template: str, labels: Mapping[str, str], value: float) -> str:
-    """Raises ValueError: it uses what only Prometheus has."""
+    """Expand an alert template with labels and a value. Raises ValueError if unsupported."""
 
     def replace(action: re.Match[str]) -> str:
         subject, _, form = (part.strip() for part in action[1].partition("|"))
@@ -42,6 +42,8 @@ def expand(template: str, labels: Mapping[str, str], value: float) -> str:
             return _FORMS[form](value)
         if subject == "$value" and (spec := re.fullmatch(r'printf "%(\.\d[fg])"', form)):
             return format(value, spec[1])
-        raise ValueError(f"only Prometheus expands {action[0]}")
+        raise ValueError(
+            f"the template {action[0]} is supported only by Prometheus, not by the node"
+        )
 
     return re.sub(r"(?s)\{\{(.*?)\}\}", replace, template)
