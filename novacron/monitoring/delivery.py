@@ -1,4 +1,4 @@
-"""Sending to the servers that an operator has named: collectors, webhooks, Alertmanagers."""
+"""Sends data to configured servers: trace collectors, webhooks and Alertmanagers."""
 
 from __future__ import annotations
 
@@ -21,43 +21,45 @@ from novacron.errors import MonitoringError, UnavailableError
 from novacron.security.keys.references import read_secret, register
 
 TIMEOUT = 10.0
-"""Seconds for one delivery; OpenTelemetry's and Prometheus's default."""
+"""Per delivery; the default of OpenTelemetry and Prometheus."""
 MAX_ANSWER_BYTES = 65536
-_SEE_IT_RUNS = "see that it runs and can be reached"
+_SEE_IT_RUNS = "check that the server is running and reachable"
 _CONNECT_SHARE = 0.8
-"""Of :data:`TIMEOUT`: a connection gives up first, so that its error can say who was silent."""
+"""Connecting times out first, so that its error can name the server or proxy."""
 
 
 class DeliveryError(MonitoringError, UnavailableError):
-    """A server was not reached, or did not take what was sent."""
+    """A server is unreachable or did not accept a delivery."""
 
     code = "monitoring.delivery"
 
 
 class RejectedError(DeliveryError):
-    """The server objects to the content: sending the same again is of no use."""
+    """The server rejected the content, so a retry is pointless."""
 
     code = "monitoring.rejected"
 
 
 def secret(reference: str, key: str) -> str:
-    """The line that *reference* leads to. Blocks on the disk."""
+    """Read the one-line secret that *reference* points to. Blocks on the disk."""
     line = text.as_utf8(read_secret(reference, key=key)).decode(errors="replace").strip()
     register(line)
     if not line.isprintable() or not line.isascii():
-        raise DeliveryError(f"cannot use {reference}", why="it is not one line of ASCII", key=key)
+        raise DeliveryError(
+            f"cannot use {reference}", why="the secret is not one line of ASCII", key=key
+        )
     return line
 
 
 def tls_context(ca_certificate: str | None) -> ssl.SSLContext:
-    """Trusts the authorities of the system, and those of that file. Blocks on the disk."""
+    """Create a TLS context that trusts the system's CAs and those of a file. Blocks."""
     context = ssl.create_default_context()
     if ca_certificate:
         try:
             context.load_verify_locations(ca_certificate)
         except OSError as exc:
             raise DeliveryError(
-                f"cannot read authorities from {ca_certificate}",
+                f"cannot read CA certificates from {ca_certificate}",
                 why=exc.strerror or str(exc),
                 key="monitoring.ca_certificate",
             ) from exc
@@ -65,8 +67,8 @@ def tls_context(ca_certificate: str | None) -> ssl.SSLContext:
 
 
 async def deliver(send: Callable[[], None], server: str, key: str) -> None:
-    """Run *send*, which blocks, within :data:`TIMEOUT`. Raises DeliveryError."""
-    why, remedy = f"no answer within {TIMEOUT:g} s", _SEE_IT_RUNS
+    """Run the blocking *send* in a thread, with a timeout. Raises DeliveryError."""
+    why, remedy = f"no response within {TIMEOUT:g} s", _SEE_IT_RUNS
     with trio.move_on_after(TIMEOUT):
         try:
             await trio.to_thread.run_sync(send, abandon_on_cancel=True)
@@ -77,25 +79,24 @@ async def deliver(send: Callable[[], None], server: str, key: str) -> None:
 
 
 def _fault(exc: BaseException, host: str, timeout_seconds: float = TIMEOUT) -> tuple[str, str]:
-    """Cause and remedy."""
+    """Return the cause and the remedy for a failed delivery."""
     why = outbound.reason(exc, host, timeout_seconds)
     if outbound.is_about_dates(exc):
         return why, "check this host's clock (timedatectl); if it is right, renew that certificate"
     if isinstance(exc, ssl.SSLCertVerificationError):
-        why = f"its certificate is not accepted ({exc.verify_message})"
-        return why, "check its name, or set monitoring.ca_certificate"
+        why = f"the server's certificate is not trusted ({exc.verify_message})"
+        return why, "check the server's name, or set monitoring.ca_certificate"
     return why, _SEE_IT_RUNS
 
 
 class Endpoint:
-    """Where something is posted. Messages name its host alone, since a path may be a secret.
+    """An HTTP endpoint to post to. Messages name only its host, since a path may be a secret.
 
     Args:
-      url: or a reference to one.
-      key: of the configuration; *authorization* is the reference in KEY_authorization.
-      path: appended unless the URL ends with it.
-      retries: whether a delivery that got this HTTP status may be repeated.
-      proxy: ``monitoring.proxy``.
+      url: The URL, or a secret reference to it.
+      key: The configuration key; *authorization* is the reference in KEY_authorization.
+      path: Appended unless the URL ends with it.
+      retries: Whether a delivery with this HTTP status may be retried.
     """
 
     def __init__(
@@ -121,14 +122,14 @@ class Endpoint:
         self.name = re.split("[/?#]", url)[2] if url.startswith("http") else url
 
     async def post(self, body: bytes, content_type: str) -> None:
-        """Raises DeliveryError, SecretReferenceError. Follows no redirect."""
+        """Post *body* without following redirects. Raises DeliveryError, SecretReferenceError."""
         await deliver(partial(self._post, body, content_type), self.name, self._key)
 
     def _post(self, body: bytes, content_type: str) -> None:
         what, key = f"cannot send to {self.name}", self._key
         written = self._url if self._url.startswith("http") else secret(self._url, key)
         if not re.fullmatch(URL, written):
-            raise DeliveryError(what, why="it holds no http:// or https:// URL", key=key)
+            raise DeliveryError(what, why="the value is not an http:// or https:// URL", key=key)
         url = urls.parse(written)
         path = url.path or "/"
         if self._path:
@@ -145,13 +146,13 @@ class Endpoint:
             connection.request("POST", target, body, headers | routing)
             with connection.getresponse() as answer:
                 answer.read(MAX_ANSWER_BYTES)
-        party = "it"
+        party = "the server"
         if proxy is not None and url.scheme == "http":
             if answer.status == 407:
                 raise self._proxy_failure(outbound.proxy_refusal(proxy, 407, self.name))
-            # Without a tunnel their answers look alike.
+            # Without a tunnel, the responses of proxy and server look alike.
             party = f"{proxy} or the server"
-        why = f"{party} answers {outbound.status_text(answer.status)}"
+        why = f"{party} responded with {outbound.status_text(answer.status)}"
         error = DeliveryError if self._retries(answer.status) else RejectedError
         if answer.status in (401, 403):
             raise error(what, why=why, remedy="check the credentials", key=login_key)
@@ -161,7 +162,7 @@ class Endpoint:
     def _connect(
         self, url: urls.Url, target: str
     ) -> tuple[http.client.HTTPConnection, str, dict[str, str], proxies.Proxy | None]:
-        """What :func:`novacron.outbound.connect_for` returns, and the proxy. Raises DeliveryError."""
+        """Connect to *url*; return the connection, request target, headers and proxy."""
         tls = self._tls_context() if url.scheme == "https" else None
         port, seconds = url.port or urls.DEFAULT_PORTS[url.scheme], TIMEOUT * _CONNECT_SHARE
         proxy = None
@@ -184,7 +185,7 @@ class Endpoint:
             ) from exc
 
     def _tls_context(self) -> ssl.SSLContext:
-        """Kept between deliveries, until the file of authorities is changed."""
+        """Return the TLS context, cached until the CA file changes."""
         stamp = documents.stamp(Path(self._ca_certificate)) if self._ca_certificate else None
         if self._tls is None or stamp != self._ca_stamp:
             self._tls, self._ca_stamp = tls_context(self._ca_certificate), stamp

@@ -1,7 +1,6 @@
-"""Series to Prometheus text and OpenMetrics. The only file that imports prometheus_client.
+"""Renders metrics as Prometheus text or OpenMetrics; the only importer of prometheus_client.
 
-Imported at the first scrape, in the worker thread that renders it: READY needs no metrics text,
-and this import costs 10 ms.
+Imported by the first scrape's worker thread: the import costs 10 ms, and READY does not need it.
 """
 
 from __future__ import annotations
@@ -34,8 +33,7 @@ class _SeriesCollector(Collector):
 
 
 def render(series: Iterable[Series], accept: str) -> tuple[bytes, str]:
-    """Text of *series* and of the process's own metrics, in the format that *accept* prefers,
-    and its content type."""
+    """Render *series* and process metrics in the *accept* format; return body and type."""
     encode, content_type = choose_encoder(accept)
     return encode(registry_of(series)), content_type
 

@@ -14,13 +14,17 @@ from novacron.component import ComponentState, HealthState, NodeState, NodeView
 from novacron.observe import Counter, Gauge, Histogram, Labels
 
 MAX_SERIES_PER_METRIC = 1000
-"""Label sets of one metric that are exported; the others are counted instead. A bug that put a
-peer's word into a label would otherwise take down the Prometheus server, not only this node."""
+"""Further label sets are counted, not exported: a bug that put peer input into a label would
+otherwise take down the Prometheus server."""
 
 
 Series = Counter | Gauge | Histogram
 
-_BUILD_INFO = Gauge("novacron_build_info", "Always 1; what runs here.", ("version", "python"))
+_BUILD_INFO = Gauge(
+    "novacron_build_info",
+    "Always 1; labelled with the NovaCron and Python versions.",
+    ("version", "python"),
+)
 _NODE_STATE = Gauge(
     "novacron_node_state", "1 for the state the node is in, 0 for the others.", ("state",)
 )
@@ -29,16 +33,14 @@ _BOOT_SECONDS = Gauge(
 )
 _BOOT_PARALLEL_EFFICIENCY = Gauge(
     "novacron_boot_parallel_efficiency",
-    "How much of the parallelism that the component graph allows the boot used, from 0 to 1.",
+    "Share of the component graph's possible parallelism that the boot used, from 0 to 1.",
 )
 _BOOT_PHASE_SECONDS = Gauge(
     "novacron_boot_phase_seconds",
     "Seconds each boot phase took; absent until it has ended.",
     ("phase",),
 )
-_BOOT_WARNINGS = Gauge(
-    "novacron_boot_warnings", "Sentences in the boot summary an operator should read."
-)
+_BOOT_WARNINGS = Gauge("novacron_boot_warnings", "Number of warnings in the boot summary.")
 _START_SECONDS = Gauge(
     "novacron_component_start_seconds",
     "Seconds from a component's first start attempt to ready, retry sleeps included.",
@@ -79,7 +81,7 @@ _THREADS_WAITING = Gauge("novacron_trio_threads_waiting", "Tasks waiting for a w
 
 
 def snapshot(node: NodeView) -> list[Series]:
-    """A copy of every metric, which a thread may render. Call it on the loop, where the values change."""
+    """Copy all metrics for rendering in a thread. Call it on the event loop."""
     _read_node(node)
     _read_trio()
     families: list[Any] = list(observe.collect())
@@ -96,7 +98,6 @@ def snapshot(node: NodeView) -> list[Series]:
 
 
 def _read_node(node: NodeView) -> None:
-    """Cheap: reads what the engine keeps anyway."""
     report, components = node.report(), node.components()
     _BUILD_INFO.set(1, __version__, platform.python_version())
     _NODE_STATE.values = _one_hot(NodeState, node.state)

@@ -1,4 +1,4 @@
-"""Spans to a collector, by OTLP over HTTP. Imported after READY, and only where one is configured."""
+"""Exports spans by OTLP over HTTP. Imported after READY, and only if configured."""
 
 from __future__ import annotations
 
@@ -22,17 +22,15 @@ from novacron.spans import Span, Value
 log = logging.getLogger("novacron.tracing")
 
 INTERVAL = 1.0
-"""Seconds between two deliveries; doubled up to :data:`LONGEST_PAUSE` while they fail."""
 LONGEST_PAUSE = 30.0
 RETRYABLE = (429, 502, 503, 504)
 """The only HTTP statuses after which OTLP allows a retry."""
 BATCH = 512
 MAX_TEXT = 512
-"""Characters of a name or an attribute."""
 
 
 class Exporter:
-    """Sends the spans in *waiting*, oldest first, takes them out, and counts them in *outcomes*."""
+    """Sends and removes the spans in *waiting*, oldest first, counting them in *outcomes*."""
 
     def __init__(
         self,
@@ -73,7 +71,7 @@ class Exporter:
 
     async def flush(self) -> None:
         async with self._turn:
-            # Not until none waits: a busy node would send them one by one.
+            # Only the spans queued so far: a busy node would otherwise send them one by one.
             for _ in range(0, len(self._waiting), BATCH):
                 batch, outcome = self._waiting[:BATCH], "sent"
                 body = await trio.to_thread.run_sync(_encode, batch, self._resource)
@@ -82,7 +80,7 @@ class Exporter:
                     self.failure = ""
                 except NovaCronError as exc:
                     if str(exc) != self.failure:
-                        log.warning("spans are not delivered: %s", exc)
+                        log.warning("cannot deliver spans: %s", exc)
                     self.failure, outcome = str(exc), "dropped"
                     if not isinstance(exc, RejectedError):
                         return
@@ -91,7 +89,7 @@ class Exporter:
 
 
 def trace_boot(report: JsonObject, seconds: float) -> None:
-    """Record a boot of so many *seconds* from its report: nothing could while it ran."""
+    """Record the spans of a boot from its report, since tracing was not yet running."""
     boot = Span("boot", b"")
     boot.sampled, boot.started_at = True, report["started"]
     boot.note(boot_id=report["boot_id"])

@@ -1,4 +1,4 @@
-"""A node's process: its command line, what it is put together from, and what it does last before READY.
+"""The node process: its command line, its composition, and the last steps before READY.
 
-It stands above every component, unlike :mod:`novacron.boot`, which knows none.
+It imports every component, unlike :mod:`novacron.boot`, which imports none.
 """

@@ -8,12 +8,12 @@ EPILOG = """\
 exit status:
   0   stopped cleanly (or: --exit-when-ready, and everything is healthy)
   1   the boot failed and was rolled back, or a critical component was lost at run time
-  2   wrong usage
+  2   usage error
   3   degraded; only with --exit-when-ready
   78  the configuration is invalid
 
 signals:
-  SIGTERM, SIGINT   stop in order; during the boot, roll back; a second one forces the stop
+  SIGTERM, SIGINT   stop gracefully, or roll back a boot; a second signal forces the stop
   SIGHUP            reload the configuration keys that can be reloaded
 
 examples:
@@ -46,62 +46,62 @@ def parser() -> argparse.ArgumentParser:
     boot.add_argument(
         "--ready-file",
         metavar="PATH",
-        help="write a JSON object here, atomically, when the node is READY; removed when it stops",
+        help="write a JSON object to PATH atomically when the node is READY; removed when it stops",
     )
     boot.add_argument(
-        "--report", metavar="FILE", help="write the whole boot report here, also if the boot fails"
+        "--report",
+        metavar="FILE",
+        help="write the full boot report to FILE, even if the boot fails",
     )
     boot.add_argument(
         "--exit-when-ready",
         action="store_true",
-        help="stop in order once READY: exit 0, or 3 if degraded",
+        help="stop gracefully once READY: exit 0, or 3 if degraded",
     )
     boot.add_argument(
         "--last-known-good",
         action="store_true",
-        help="boot the configuration of the last boot that became READY, instead of the present one",
+        help="use the configuration of the last boot that became READY instead of the current one",
     )
     boot.add_argument("--modules", metavar="FILE", help=argparse.SUPPRESS)
     modes = result.add_argument_group("instead of booting").add_mutually_exclusive_group()
     modes.add_argument(
         "--check",
         action="store_true",
-        help="say whether a node could boot: open what it would open, change nothing; exit 78 if the "
-        "configuration is invalid, 1 if what it names cannot be used",
+        help="check whether the node could boot, without changing anything; exit 78 if the configuration is invalid, 1 if a resource that it names is unusable",
     )
     modes.add_argument(
         "--plan",
         action="store_true",
-        help="show what would start, when, with retries and the worst case",
+        help="show the start order of the components, with retries and worst-case times",
     )
     modes.add_argument(
         "--analyze",
         choices=("blame", "critical-path", "plot", "json", "diff"),
-        help="explain where the time of an earlier boot went",
+        help="show where an earlier boot spent its time",
     )
-    details = result.add_argument_group("details of --plan and --analyze")
+    details = result.add_argument_group("options for --plan and --analyze")
     details.add_argument(
         "--boot",
         action="append",
         metavar="BOOT",
-        help="which boot: -1 the newest (default), -2 the one before, a boot id, or a report file; "
-        "--analyze diff takes two",
+        help="boot to analyze: -1 for the latest (default), -2 for the one before, a boot id, or a report file; --analyze diff takes two",
     )
     details.add_argument("--json", action="store_true", help="print JSON")
-    details.add_argument("-o", "--output", metavar="FILE", help="write there instead of printing")
+    details.add_argument("-o", "--output", metavar="FILE", help="write to FILE instead of stdout")
     return result
 
 
 def parse(arguments: list[str] | None) -> argparse.Namespace:
-    """Raises SystemExit(2) on wrong usage."""
+    """Parse the node's command line. Raises SystemExit(2) on a usage error."""
     result = parser()
     args = result.parse_args(arguments)
     if args.last_known_good and (args.check or args.plan or args.analyze):
-        result.error("--last-known-good boots; --check, --plan and --analyze do not")
+        result.error("--last-known-good cannot be combined with --check, --plan or --analyze")
     if args.boot and not args.analyze:
-        result.error("--boot goes with --analyze")
+        result.error("--boot requires --analyze")
     if args.output and not args.analyze:
-        result.error("-o/--output goes with --analyze")
+        result.error("-o/--output requires --analyze")
     if args.json and not (args.analyze or args.plan or args.check):
-        result.error("--json goes with --analyze, --plan or --check")
+        result.error("--json requires --analyze, --plan or --check")
     return args

@@ -1,4 +1,4 @@
-"""The composition root: the list of components that make a node, and the values they are given."""
+"""The composition root: a node's components and the values injected into them."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from novacron.retry import RetryPolicy
 
 
 def component_classes() -> list[type[Component]]:
-    """Every component of a node, in the order ties are broken."""
+    """Return every component class of a node, in tie-breaking order."""
     from novacron.api import Api
     from novacron.cache import Cache
     from novacron.cluster.checkpointer import Checkpointer
@@ -88,11 +88,9 @@ def engine_options(settings: Settings) -> EngineOptions:
 def resolve(
     loaded: LoadedConfiguration, data: DataDirectory, values: dict[Any, object] | None = None
 ) -> list[Definition]:
-    """Check the graph and construct every component.
+    """Check the dependency graph and construct every component. Raises GraphError.
 
-    *values* are what the engine provides; without them the result can be looked at, not started.
-
-    Raises GraphError.
+    Without the engine's *values*, the result can be inspected but not started.
     """
     settings = loaded.settings
     inert = EngineView("", os.getpid(), 0.0)
@@ -102,11 +100,9 @@ def resolve(
 
 
 def check_component_names(loaded: LoadedConfiguration) -> None:
-    """Keys that name a component name one there is. Apart from loading, because the configuration
-    stands below the components and does not know them.
+    """Raise ConfigInvalidError if a configuration key names an unknown component.
 
-    Raises:
-      ConfigInvalidError: lists every name that is wrong, with its place.
+    Separate from loading, because the configuration layer does not know the components.
     """
     boot = loaded.settings.boot
     named: dict[str, Mapping[str, object]] = {
@@ -128,7 +124,7 @@ def check_component_names(loaded: LoadedConfiguration) -> None:
                     Problem(
                         key,
                         loaded.source(key),
-                        "there is no such component",
+                        "unknown component",
                         "a name of " + ", ".join(known),
                         f"boot.{field}.{guess}" if guess else "",
                     )

@@ -15,7 +15,7 @@ from novacron.errors import NovaCronError
 
 
 def explain(error: NovaCronError) -> str:
-    """One block of text, ending in a newline; a list of problems is shown whole."""
+    """Format an error for the terminal, with its cause, remedy and key."""
     if getattr(error, "problems", ()):
         return f"{error}\n"
     lines = [f"{error.what[:1].upper()}{error.what[1:]}."]
@@ -29,12 +29,12 @@ def explain(error: NovaCronError) -> str:
 
 
 def new_view(start: ProcessStart) -> EngineView:
-    """The state of a boot that has just begun, under a new id."""
+    """Create the state of a new boot, with a new id."""
     return EngineView(os.urandom(16).hex(), os.getpid(), start.wall)
 
 
 def early_report(view: EngineView, start: ProcessStart, error: Exception) -> JsonObject:
-    """The report of a boot that failed with *error* before the engine ran."""
+    """Return the report of a boot that failed with *error* before the engine ran."""
     view.stage = NodeState.FAILED
     view.seconds = round(start.elapsed(), 6)
     view.fail(None, error, view.seconds)
@@ -42,8 +42,8 @@ def early_report(view: EngineView, start: ProcessStart, error: Exception) -> Jso
 
 
 def write_report(path: Path, report: JsonObject) -> None:
-    """``--report``. A failure to write it is said, and changes nothing else."""
+    """Write the ``--report`` file. A failure is printed and otherwise ignored."""
     try:
         write_atomically(path, json.dumps(report, indent=2).encode() + b"\n", mode=0o644)
     except OSError as exc:
-        sys.stderr.write(f"the report was not written to {path}: {exc.strerror or exc}\n")
+        sys.stderr.write(f"cannot write the report to {path}: {exc.strerror or exc}\n")

@@ -25,7 +25,7 @@ from novacron.node.ready.signal import ReadyFile
 
 
 def check(args: argparse.Namespace) -> int:
-    """Validate configuration and graph, and open what a boot would open; nothing is written or started."""
+    """Run ``--check``: validate the configuration and its resources without changing anything."""
     try:
         loaded = load_from(args)
         check_component_names(loaded)
@@ -56,7 +56,7 @@ def check(args: argparse.Namespace) -> int:
         sys.stderr.write(f"warning: the node would boot degraded: {loss}\n")
     files = ", ".join(str(path) for path in loaded.files) or "no file, defaults"
     if failures:
-        sys.stderr.write(f"A node could not boot with this configuration ({files}).\n")
+        sys.stderr.write(f"The node cannot boot with this configuration ({files}).\n")
         for failure in failures:
             sys.stderr.write(explain(failure))
         return exits.FAILED
@@ -68,7 +68,7 @@ def check(args: argparse.Namespace) -> int:
 def _preflight(
     args: argparse.Namespace, data: DataDirectory, definitions: Iterable[Definition]
 ) -> tuple[list[NovaCronError], list[NovaCronError]]:
-    """The errors that would fail the boot, and those that would degrade the node."""
+    """Return the errors that would fail the boot, and those that would degrade the node."""
     failures: list[NovaCronError] = []
     losses: list[NovaCronError] = []
     try:
@@ -80,7 +80,7 @@ def _preflight(
         try:
             definition.component.preflight()
         except NovaCronError as exc:
-            # What two components need is reported once.
+            # Report a resource that two components need only once.
             if all(str(exc) != str(known) for known in failures + losses):
                 critical = definition.criticality is Criticality.CRITICAL
                 (failures if critical else losses).append(exc)
@@ -123,8 +123,7 @@ def show_plan(args: argparse.Namespace) -> int:
 
 
 def _durations(data: DataDirectory, loaded: LoadedConfiguration) -> dict[str, float]:
-    """Seconds each component took in the newest boot that is readable; empty without one."""
-
+    """Return each component's start time in seconds in the latest readable boot report."""
     for path in ReportStore(data, loaded.settings.boot.keep_reports).paths():
         try:
             body = json.loads(path.read_bytes())
@@ -134,7 +133,7 @@ def _durations(data: DataDirectory, loaded: LoadedConfiguration) -> dict[str, fl
                 if c["ready"] is not None and c["started"] is not None
             }
         except (OSError, ValueError, KeyError, TypeError):
-            # --plan touches nothing: a damaged report is for --analyze to set aside.
+            # --plan changes nothing: --analyze quarantines a corrupt report.
             continue
     return {}
 

@@ -42,7 +42,7 @@ _log = logging.getLogger("novacron.boot")
 
 
 class NodeProcess:
-    """Call :meth:`run` once."""
+    """Runs a node once, from boot to shutdown."""
 
     def __init__(
         self,
@@ -67,13 +67,13 @@ class NodeProcess:
         self._degraded = False
 
     def run(self) -> int:
-        """Boot, serve, stop. Returns the exit status."""
+        """Boot the node, serve until stopped, and return the exit status."""
         try:
             ready_file = ReadyFile(Path(self._args.ready_file) if self._args.ready_file else None)
             ready_file.check()
             with ExitStack() as stack:
                 stack.callback(DataDirectoryLock(self._data, self._node.boot_id).release)
-                # Before anything can fail. Without the lock it may be the file of a node that runs.
+                # Before anything can fail, but under the lock: the file may be a running node's.
                 ready_file.clear()
                 self._state = BootState(self._data, self._node.boot_id)
                 stack.callback(self._state.close)
@@ -108,8 +108,7 @@ class NodeProcess:
             log_file=str(data.log / "novacron.log") if loaded.settings.system.log_file else None,
         )
         began = self._start.elapsed()
-        # Here and not in a thread beside the first phases: the two would only take the interpreter
-        # from each other.
+        # Not in a thread alongside the first phases: they would only contend for the GIL.
         prefetch()
         self._node.prelude += [
             span("composition", self._node.prelude[-1]["end"], began),
@@ -119,13 +118,13 @@ class NodeProcess:
             code = trio.run(self._serve)
         finally:
             self._process_state.clear()
-        # It is over but for closing files: a late signal must not change the exit status.
+        # Only cleanup remains: a late signal must not change the exit status.
         for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
             signal.signal(number, signal.SIG_IGN)
         return self._exit_code(code)
 
     def _exit_code(self, code: int) -> int:
-        """The exit status when the engine ended with *code*."""
+        """Return the process's exit status for the engine's result *code*."""
         if not self._args.exit_when_ready:
             return code
         if self._node.ready_seconds is None:
@@ -149,7 +148,7 @@ class NodeProcess:
                 if number == signal.SIGHUP:
                     await self._reload()
                 elif stopping:
-                    _log.warning("%s again: the stop is forced", name)
+                    _log.warning("received %s again: forcing the shutdown", name)
                     self._engine.request_force()
                 else:
                     stopping = True
@@ -183,7 +182,7 @@ class NodeProcess:
             self._sign_log()
 
     def _sign_log(self) -> None:
-        """From now on every line says which node it is of."""
+        """Add the node's id to all further log lines."""
         identity = self._engine.runtime.units[Identity.name].component
         assert isinstance(identity, Identity)
         bind(node_id=identity.node_id)
@@ -193,7 +192,7 @@ class NodeProcess:
         if self._args.modules:
             names = json.dumps(sorted(sys.modules)).encode()
             write_atomically(Path(self._args.modules), names, mode=0o644)
-        # What the boot made stays for good: keep the collector from walking it ever again.
+        # Objects from the boot are permanent: exclude them from garbage collection.
         gc.freeze()
         gc.enable()
         if self._args.exit_when_ready:

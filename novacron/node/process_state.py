@@ -1,4 +1,4 @@
-"""``run/process.json``: what became of the signals a node was sent, for the command that sent them."""
+"""``run/process.json``: reports the outcome of signals to the command that sent them."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from novacron.durable import write_atomically
 FILE_NAME = "process.json"
 
 _DEADLINE = 2.0
-"""Seconds for writing it: a disk that hangs must keep no signal waiting."""
+"""A hung disk must not delay signal handling."""
 
 
 class ProcessState:
-    """The node's side. Nothing depends on it: what cannot be written is left out."""
+    """Writes ``run/process.json``, ignoring write errors."""
 
     def __init__(self, data: DataDirectory, boot_id: str) -> None:
         self._path = data.run / FILE_NAME
@@ -28,7 +28,7 @@ class ProcessState:
         await self._write(reloads=self._state["reloads"] + 1, reload=outcome)
 
     async def stopping(self) -> None:
-        """Tell that the node stops, so that nobody forces it by asking again."""
+        """Record that the node is stopping, so that no command forces it with a second signal."""
         await self._write(stopping=True)
 
     def clear(self) -> None:
@@ -36,7 +36,7 @@ class ProcessState:
             self._path.unlink()
 
     async def _write(self, **changes: Any) -> None:
-        import trio  # Commands that only read the file do without.
+        import trio  # Commands that only read the file avoid this import.
 
         self._state |= changes
         content = json.dumps(self._state).encode() + b"\n"
@@ -47,7 +47,7 @@ class ProcessState:
 
 
 def read_process_state(data: DataDirectory, boot_id: str) -> JsonObject:
-    """The file as the boot *boot_id* wrote it; empty if that has written none."""
+    """Read ``run/process.json``; empty unless the boot *boot_id* wrote it."""
     try:
         found = json.loads((data.run / FILE_NAME).read_bytes())
         return found if found["boot_id"] == boot_id else {}

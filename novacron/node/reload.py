@@ -1,7 +1,7 @@
-"""SIGHUP: read the configuration and the files that it names again, and apply what needs no restart.
+"""SIGHUP: rereads the configuration and its files, and applies what needs no restart.
 
-The outcome says what is in force. Components see only the settings that will run, and a key counts as
-applied only once its component has taken it.
+Components see only the settings that will be in effect, and a key counts as applied only once its
+component has accepted it.
 """
 
 from __future__ import annotations
@@ -26,29 +26,29 @@ _log = logging.getLogger("novacron.node")
 
 class Outcome(Record):
     applied: Sequence[str] = ()
-    """Keys whose new value, or whose changed file, is in force."""
+    """Keys whose new value or changed file is in effect."""
     refused: Sequence[str] = ()
     """Keys whose new value, or whose changed file, needs a restart."""
     failed: Sequence[str] = ()
     """Components that rejected a change."""
     problem: str | None = None
-    """Why the node keeps the whole configuration it had."""
+    """Why the whole reload was rejected."""
     errors: Mapping[str, str] = {}
-    """The keys that the *failed* components rejected, and why. They stay as they were."""
+    """The reason for each key that a *failed* component rejected; these are unchanged."""
 
     def not_in_force(self) -> list[str]:
-        """A sentence for each way in which the files differ from what runs."""
-        found = [f"the change of {key} is not in force: {why}" for key, why in self.errors.items()]
+        """Return a message for each configuration change that was not applied."""
+        found = [f"the change of {key} was not applied: {why}" for key, why in self.errors.items()]
         if self.refused:
             keys = ", ".join(self.refused)
-            found.append(f"these changed keys need a restart and stay as they are: {keys}")
+            found.append(f"these changed keys need a restart to take effect: {keys}")
         if self.problem:
             found.append(f"the configuration was not reloaded: {self.problem}")
         return found
 
 
 async def reload(engine: Engine, state: BootState) -> Outcome:
-    """An invalid configuration changes nothing."""
+    """Reload the configuration and return the outcome. An invalid one changes nothing."""
     components = {name: unit.component for name, unit in engine.runtime.units.items()}
     configuration = components[Configuration.name]
     assert isinstance(configuration, Configuration)
@@ -78,7 +78,7 @@ async def reload(engine: Engine, state: BootState) -> Outcome:
 
 
 def _publish(outcome: Outcome, engine: Engine, configuration: Configuration) -> Outcome:
-    """Have the log, the status and the deep health check say what is not in force."""
+    """Report unapplied changes in the log, the status and the deep health check."""
     for sentence in configuration.not_in_force:
         engine.view.withdraw_warning(sentence)
     configuration.not_in_force = outcome.not_in_force()
@@ -89,7 +89,7 @@ def _publish(outcome: Outcome, engine: Engine, configuration: Configuration) -> 
 
 
 class _Attempt:
-    """The way from the configuration that ran *before* towards the *wanted* one."""
+    """One reload, from the previous configuration towards the requested one."""
 
     def __init__(self, before: LoadedConfiguration, wanted: LoadedConfiguration) -> None:
         self._before = before
@@ -98,7 +98,7 @@ class _Attempt:
         self._accepted = [change.key for change in found if change.reloadable]
         self._refused = [change.key for change in found if not change.reloadable]
         self.running = merged(before, wanted, self._accepted)
-        """What runs if no further component fails."""
+        """The configuration in effect if no further component fails."""
         self._reread: list[str] = []
         self._failed: set[str] = set()
         self._errors: dict[str, str] = {}
@@ -108,7 +108,7 @@ class _Attempt:
         return Outcome(applied, self._refused, sorted(self._failed), errors=self._errors)
 
     async def apply_keys(self, component: ReloadableComponent) -> None:
-        """Also for a component that is down: it is restored with the settings it was given last."""
+        """Apply changed keys to a component, even one that is down: it restarts with them."""
         keys = [key for key in self._accepted if key in component.reloadable_keys]
         if not keys:
             return
@@ -119,7 +119,7 @@ class _Attempt:
             self._accepted = [key for key in self._accepted if key not in keys]
             self.running = merged(self._before, self._wanted, self._accepted)
             try:
-                # It may have taken a part of them before it failed.
+                # The component may have applied some keys before it failed.
                 await _hand_over(component, self.running, keys)
             except Exception:
                 _log.exception(
@@ -130,7 +130,7 @@ class _Attempt:
     async def reread_files(self, component: ReloadableComponent) -> None:
         for key in component.file_keys:
             if key in self._refused or key in self._errors:
-                continue  # It is reported as staying as it was, and its old file may be gone.
+                continue  # Already reported as unchanged, and its old file may be gone.
             try:
                 change = await component.reread(key)
             except Exception as exc:

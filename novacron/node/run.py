@@ -1,4 +1,4 @@
-"""The first step of a boot: load the configuration, or say why it cannot be used."""
+"""The first step of a boot: loads the configuration, or explains why it is invalid."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ class NoKnownGoodError(ConfigError, NotFoundError):
 
 
 def run(args: argparse.Namespace, start: ProcessStart, interpreter_seconds: float) -> int:
-    """Boot and serve. Returns the exit status."""
+    """Boot the node, serve until stopped, and return the exit status."""
     prelude = [
         span("interpreter", 0.0, interpreter_seconds),
         span("imports", interpreter_seconds, start.elapsed()),
@@ -68,8 +68,7 @@ def run(args: argparse.Namespace, start: ProcessStart, interpreter_seconds: floa
 
 
 def _remove_stale(ready_file: Path) -> None:
-    """Remove *ready_file* if the node that wrote it is gone: this boot may fail before it has the lock, and
-    a script that waits for the file must not find it meanwhile."""
+    """Remove *ready_file* if its node has exited: this boot may fail before it gets the lock."""
     try:
         pid = int(json.loads(ready_file.read_bytes())["pid"])
         if pid != os.getpid():  # In a container it is often the same.
@@ -78,17 +77,15 @@ def _remove_stale(ready_file: Path) -> None:
     except ProcessLookupError:
         pass
     except (OSError, ValueError, KeyError, TypeError):
-        return  # There is none, or none of ours: whether it is in the way is found out later.
+        return  # Missing, or not ours: a later check reports any conflict.
     with contextlib.suppress(OSError):
         ready_file.unlink()
 
 
 def known_good(args: argparse.Namespace, environ: Mapping[str, str]) -> LoadedConfiguration:
-    """The configuration of the last boot that became READY, under this command line's options.
+    """Load the configuration of the last boot that became READY, with command-line overrides.
 
-    Raises:
-      NoKnownGoodError: there is none, or it cannot be believed.
-      ConfigError: this version has no use for it any more.
+    Raises NoKnownGoodError if it is missing or corrupt, ConfigError if this release rejects it.
     """
     path = _known_good_path(args, environ)
     why = "no boot with this data directory has become READY yet"
@@ -96,19 +93,19 @@ def known_good(args: argparse.Namespace, environ: Mapping[str, str]) -> LoadedCo
     try:
         body = read_sealed(path)
     except DamagedFileError as exc:
-        why = f"the file is damaged: {exc}"
+        why = f"the file is corrupt: {exc}"
     except OSError as exc:
         why = exc.strerror or str(exc)
     if body is None:
         raise NoKnownGoodError(
-            f"there is no last known good configuration in {path}",
+            f"no last known good configuration in {path}",
             why=why,
-            remedy="correct the present configuration, or name the right --data-dir",
+            remedy="correct the current configuration, or pass the right --data-dir",
             key="system.data_dir",
         )
     return restore(body["configuration"], overrides_from(args), str(path))
 
 
 def _known_good_path(args: argparse.Namespace, environ: Mapping[str, str]) -> Path:
-    """Where it lies, found without a valid configuration: that is what it is there for."""
+    """Return the path of the last known good configuration, without needing a valid one."""
     return DataDirectory(find_data_directory(args, environ)).boot / "last-known-good.json"

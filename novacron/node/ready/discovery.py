@@ -1,7 +1,6 @@
-"""The third activity: this node can be found, by other nodes and by the operator's command.
+"""Service discovery: registers this node for other nodes and for the CLI.
 
-Until nodes form clusters, discovery is local: a row in the database, and ``run/node.json`` in the
-data directory, which names the process and its addresses for ``novacron status`` and its kin.
+The registration is a database row and ``run/node.json``, which holds the pid and addresses.
 """
 
 from __future__ import annotations
@@ -59,14 +58,14 @@ class Discovery(Announcer):
         self._published: dict[str, str] | None = None
 
     async def initialize(self, nursery: trio.Nursery) -> None:
-        """Raises RegistrationError."""
+        """Register the node's addresses. Raises RegistrationError."""
         self._step = await self._undo.record(
             self.name, "remove_run_file", {"path": str(self._path)}, until_stop=True
         )
         await self._publish()
 
     async def announce(self) -> None:
-        """Raises RegistrationError."""
+        """Register the node again if its addresses changed. Raises RegistrationError."""
         if self._published != self._node.addresses:
             await self._publish()
 
@@ -83,13 +82,13 @@ class Discovery(Announcer):
             write_atomically(self._path, json.dumps(document).encode() + b"\n")
         except OSError as exc:
             raise RegistrationError(
-                f"{self._path} cannot be written",
+                f"cannot write {self._path}",
                 why=exc.strerror or str(exc),
                 remedy="free some space in the data directory, or make it writable",
                 key="system.data_dir",
             ) from exc
         if not self._database.complete.is_set():
-            # Announced when it is, which is soon enough for other nodes.
+            # Registered once the database is complete, which is soon enough for other nodes.
             return
         self._registered = True
         await register(
@@ -107,7 +106,7 @@ class Discovery(Announcer):
                 self._registered = False
                 await deregister(self._database.store, self._identity.node_id, self._node.boot_id)
         finally:
-            # Whatever became of the database: nobody may take this process for a running one.
+            # Even if the database failed: this process must not appear to be running.
             if self._step is not None:
                 step, self._step = self._step, None
                 await trio.to_thread.run_sync(remove_durably, self._path)

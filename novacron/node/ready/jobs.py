@@ -1,4 +1,4 @@
-"""The fourth activity: periodic work that nobody waits for."""
+"""Periodic background jobs."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ _seconds = observe.Histogram(
 class Job(Record):
     name: str
     interval: float
-    """Seconds from the end of one run to the start of the next; also the most a run may take."""
+    """From the end of one run to the start of the next; also the timeout of a run."""
     run: Callable[[], Awaitable[object]]
 
 
@@ -70,7 +70,7 @@ class BackgroundJobs(ObservableComponent):
             nursery.start_soon(self._repeat, job)
 
     async def shutdown(self) -> None:
-        """Its nursery is cancelled; a job must stand that at any await."""
+        """Do nothing: the nursery is cancelled, which jobs must tolerate at any await."""
 
     async def _repeat(self, job: Job) -> None:
         while True:

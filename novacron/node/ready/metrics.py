@@ -1,4 +1,4 @@
-"""The second activity: what the boot did, as figures that stay for the life of the process."""
+"""Boot metrics that remain for the life of the process."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _attempts = observe.Gauge(
     "novacron_boot_component_attempts", "Attempts each component needed to start.", ("component",)
 )
 _recovered = observe.Gauge(
-    "novacron_boot_recovered", "1 if this boot undid what a crashed one left behind."
+    "novacron_boot_recovered", "1 if this boot rolled back the leftovers of a crashed boot."
 )
 _started = observe.Gauge(
     "novacron_boot_process_start_timestamp_seconds", "When the kernel started the process."
@@ -51,4 +51,4 @@ class StartupMetrics(Component):
         )
 
     async def shutdown(self) -> None:
-        """The figures stay: the last scrape before the end should still see them."""
+        """Do nothing, so that the final scrape still sees the boot metrics."""

@@ -1,4 +1,4 @@
-"""The last activity: write the ready file (``--ready-file``)."""
+"""The last boot step: writes the ready file (``--ready-file``)."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ class ReadyFileError(BootError, InvalidError):
 
 
 class ReadyFile:
-    """Where the ready file goes; *path* None: nowhere."""
+    """The location of the ready file; *path* is None if there is none."""
 
     __slots__ = ("path",)
 
@@ -28,28 +28,21 @@ class ReadyFile:
         self.path = path
 
     def check(self) -> None:
-        """Whether it can be written there, as far as one can know before: a boot should not find
-        that out at its very end.
-
-        Raises ReadyFileError.
-        """
+        """Raise ReadyFileError early if the ready file will not be writable."""
         if self.path is None:
             return
         directory, why = self.path.parent, ""
         if not directory.is_dir():
-            why = dangling_link(directory) or f"there is no directory {directory}"
+            why = dangling_link(directory) or f"directory {directory} does not exist"
         elif not os.access(directory, os.W_OK | os.X_OK):
-            why = f"this user may not write to {directory}"
+            why = f"no permission to write to {directory}"
         elif self.path.is_dir():
-            why = "it is a directory"
+            why = "the path is a directory"
         if why:
             raise self.error(why)
 
     def clear(self) -> None:
-        """Remove the ready file of an earlier node: a script must not take it for this one's.
-
-        Raises ReadyFileError.
-        """
+        """Remove a stale ready file, which would mislead scripts. Raises ReadyFileError."""
         if self.path is None:
             return
         self.check()
@@ -60,7 +53,7 @@ class ReadyFile:
 
     def error(self, why: str) -> ReadyFileError:
         return ReadyFileError(
-            f"the ready file {self.path} cannot be written",
+            f"cannot write the ready file {self.path}",
             why=why,
             remedy="create the directory or make it writable for this user, or name another file "
             "with --ready-file",
@@ -90,11 +83,11 @@ class ReadySignal(Announcer):
         self._written = False
 
     async def initialize(self, nursery: trio.Nursery) -> None:
-        """Raises ReadyFileError, before READY is promised."""
+        """Remove any stale ready file before READY. Raises ReadyFileError."""
         self._file.clear()
 
     async def announce(self) -> None:
-        """Raises ReadyFileError."""
+        """Write the ready file. Raises ReadyFileError."""
         if self._path is None:
             return
         report = self._node.report()

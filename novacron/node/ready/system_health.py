@@ -1,4 +1,4 @@
-"""The first activity: does everything that started really work?"""
+"""The first post-init step: a deep health check of all started components."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class SystemUnhealthyError(BootError, TransientError):
 
 
 class SystemHealth(Component):
-    """Asks every component for a deep health check, all at once, before READY is said."""
+    """Runs a deep health check of all components concurrently, before READY."""
 
     name = "system_health"
     phase = Phase.POST_INIT
@@ -35,19 +35,19 @@ class SystemHealth(Component):
         self._node = node
 
     async def initialize(self, nursery: trio.Nursery) -> None:
-        """Raises SystemUnhealthyError, which is retried."""
+        """Check all components. Raises the retryable SystemUnhealthyError for a critical one."""
         health = await self._node.health(HealthDepth.DEEP)
         for status in self._node.components():
             answer = health[status.name]
             if status.phase is Phase.POST_INIT or answer.state is not HealthState.UNHEALTHY:
                 continue
             if status.state is ComponentState.FAILED:
-                continue  # Why it did not start is among what is degraded; nothing to add here.
+                continue  # Its start failure is already reported as a degradation.
             if status.criticality is Criticality.CRITICAL:
                 raise SystemUnhealthyError(
                     f"{status.name} started but is not healthy",
                     why=answer.message,
-                    remedy=f"see what {status.name} logs",
+                    remedy=f"check the log of {status.name}",
                 )
             warning = f"{status.name} is not healthy: {answer.message}"
             self._node.warn(warning)
@@ -61,4 +61,4 @@ class SystemHealth(Component):
                 return
 
     async def shutdown(self) -> None:
-        """Holds nothing."""
+        """Do nothing: the component holds no resources."""
