@@ -30,15 +30,14 @@ if TYPE_CHECKING:
 _log = logging.getLogger("novacron.cache")
 
 PREFIX_DIGITS = 16
-"""Digits of the hash of the cluster's authority: clusters that share a Redis by mistake do not meet."""
+"""Digits of the cluster's CA hash in the key prefix, which separates clusters on one Redis."""
 
 
 class Cache(DegradableComponent, ObservableComponent):
-    """Runs :attr:`store`, which callers use directly. While the component is stopped, the store works in
-    memory and exchanges no invalidations.
+    """Runs :attr:`store`, which callers use directly; it is memory-only while stopped.
 
-    With ``cache.engine`` redis the fallback is the same store without its connections. It is needed at boot
-    only: if Redis is lost later, the client reconnects by itself, and :meth:`health_check` reports it.
+    With ``cache.engine`` redis, the fallback is the same store without connections. It is needed
+    only at boot: later the client reconnects by itself, and :meth:`health_check` reports it.
     """
 
     name: ClassVar[str] = "cache"
@@ -61,20 +60,19 @@ class Cache(DegradableComponent, ObservableComponent):
         )
 
     def preflight(self) -> None:
-        """Raises CacheUnavailableError: the credentials for Redis cannot be read."""
+        """Check the Redis credentials. Raises CacheUnavailableError if they are unreadable."""
         if self._redis is not None:
             from novacron.cache.redis_client import read_credentials
 
             read_credentials(self._settings.redis)
 
     async def initialize(self, nursery: trio.Nursery) -> None:
-        """Raises CacheUnavailableError: Redis cannot be used; the subclass tells why."""
+        """Connect to Redis, if configured, and start invalidations. Raises CacheUnavailableError."""
         if self._redis is not None:
             redis = self._settings.redis
             if redis.tls == "off" and redis.password is not None and not self._falls_back:
                 _log.warning(
-                    "The password for Redis and all values go over the network in the clear "
-                    "(cache.redis.tls is off)."
+                    "the Redis password and all cached values are sent unencrypted (cache.redis.tls is off)"
                 )
             await nursery.start(self._redis.run, redis.prefix or self._default_prefix())
         self._running = True
@@ -106,8 +104,7 @@ class Cache(DegradableComponent, ObservableComponent):
         return {"engine": self._settings.engine, **self.store.statistics()}
 
     def _default_prefix(self) -> str:
-        # The hash of the first authority stays when its key is replaced: nodes that know of the
-        # replacement and nodes that do not must share their keys.
+        # The first CA's hash survives a key rotation, so nodes share keys during one.
         return f"novacron:{self._security.certificates.cluster_hashes()[0][:PREFIX_DIGITS]}:"
 
     def _forget(self, key: str | None) -> None:

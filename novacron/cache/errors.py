@@ -31,13 +31,13 @@ class CacheUnavailableError(CacheError, UnavailableError):
 
 
 class CacheAwayError(CacheUnavailableError):
-    """The server does not answer, or not in time, or is not ready yet."""
+    """The server is unreachable, too slow or not ready yet."""
 
     code = "cache.away"
 
 
 class CacheDeniedError(CacheUnavailableError, DeniedError):
-    """The server refuses this node's credentials, or their user lacks a right."""
+    """The server rejects this node's credentials, or its user lacks a permission."""
 
     code = "cache.denied"
 
@@ -49,20 +49,19 @@ class CacheIdentityError(CacheUnavailableError):
 
 
 class CacheFullError(CacheUnavailableError, LimitError):
-    """The server takes no more values: its memory, or the disk it has to write to, is full."""
+    """The server rejects new values because its memory or disk is full."""
 
     code = "cache.full"
 
 
 class CacheFrozenError(CacheUnavailableError):
-    """The server takes no changes, not even that a value is removed: it cannot save them, or lacks
-    the replicas that it must have."""
+    """The server rejects all writes, even deletes: it cannot save, or lacks required replicas."""
 
     code = "cache.frozen"
 
 
 class CacheReadOnlyError(CacheUnavailableError):
-    """The server is a replica, which others change behind its back."""
+    """The server is a read-only replica."""
 
     code = "cache.read_only"
 
@@ -74,6 +73,6 @@ class CacheProtocolError(CacheUnavailableError, RemoteProtocolError):
 
 
 class CacheRefusedError(CacheUnavailableError):
-    """The server refused one command, for a reason that concerns that command alone."""
+    """The server rejected a single command; other commands may still work."""
 
     code = "cache.refused"

@@ -16,14 +16,14 @@ from novacron.protocol.codes import ErrorCode, ViolationError
 from novacron.protocol.frames import decode_payload, encode_payload
 
 CHANGED: Final = "cache.changed"
-"""The request: a map with ``keys``, a list of those that have changed; without it any may have."""
+"""RPC with the changed ``keys``; without that field, any key may have changed."""
 MOST_KEYS: Final = 1000
-"""Keys in one message; past that, the message says that any key may have changed."""
+"""Beyond this, a message invalidates all keys."""
 ANSWER_WITHIN: Final = 5.0
 FORGET_AFTER: Final = 300.0
-"""Seconds after which a node that nobody has a session with is not looked for."""
+"""Nodes that have not been seen for this long get no invalidations."""
 
-CHANGES = Counter("novacron_cache_changes_total", "Keys that other nodes said have changed.")
+CHANGES = Counter("novacron_cache_changes_total", "Cache keys invalidated by other nodes.")
 
 _log = logging.getLogger("novacron.cache")
 
@@ -49,13 +49,13 @@ class Invalidations:
         self._nursery = nursery
 
     def stop(self) -> None:
-        """Harmless when repeated."""
+        """Stop exchanging invalidations. Idempotent."""
         if self._nursery is not None:
             self._network.remove_handler(CHANGED)
             self._nursery = None
 
     def tell(self, key: str | None) -> None:
-        """Send *key* to every node, without waiting."""
+        """Send an invalidation of *key* to every node, without waiting."""
         if self._nursery is None:
             return
         for node in self._network.nodes()[1:]:
@@ -75,16 +75,16 @@ class Invalidations:
                 session = await self._network.reach(node_id)
                 await session.request(CHANGED, body, within=ANSWER_WITHIN)
         except NovaCronError as exc:
-            _log.debug("node %s is not told what has changed: %s", node_id, exc)
+            _log.debug("cannot send cache invalidations to node %s: %s", node_id, exc)
         finally:
             del self._pending[node_id]
 
     async def _receive(self, session: PeerSession, body: bytes) -> bytes:
-        """Raises ViolationError."""
+        """Apply a peer's cache invalidations. Raises ViolationError."""
         fields = decode_payload(body)
         keys = fields.get("keys", [None]) if isinstance(fields, dict) else None
         if not isinstance(keys, list) or not all(isinstance(key, str | None) for key in keys):
-            raise ViolationError(ErrorCode.MESSAGE, "the peer's list of keys cannot be read")
+            raise ViolationError(ErrorCode.MESSAGE, "invalid list of cache keys from the peer")
         for key in keys:
             CHANGES.inc()
             self._forget(key)

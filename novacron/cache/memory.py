@@ -1,7 +1,7 @@
 """The cache in this process's memory.
 
-A cache may forget anything at any moment. Values enter only through a loader, so the caller can always
-make them again. They are bytes, so that one node can read what another wrote.
+Any entry may be evicted at any time. Values enter only through a loader, so the caller can always
+recreate them. They are bytes, so that one node can read what another wrote.
 """
 
 from __future__ import annotations
@@ -25,26 +25,26 @@ Entry = tuple[bytes, float, int]
 """The value, its expiry, and the bytes that it counts against the limit."""
 
 ENTRY_BYTES = 560
-"""Memory that one entry costs besides the bytes of key and value: the objects' headers, this tuple, the
-dictionary slots, the expiry heap's item and the removed item that may still lie beside it. Measured
-as resident memory for each of 300,000 small entries that were all overwritten twice (CPython 3.11:
-515 bytes), rounded up."""
+"""Object headers, tuple, dictionary slots and up to two heap items. Rounded up from 515 bytes of
+RSS per entry, measured on CPython 3.11 with 300,000 small entries overwritten twice."""
 
 HITS = Counter("novacron_cache_hits_total", "Reads that found a value.", ("engine",))
-MISSES = Counter("novacron_cache_misses_total", "Reads that found none.", ("engine",))
+MISSES = Counter("novacron_cache_misses_total", "Reads that found no value.", ("engine",))
 EVICTIONS = Counter(
     "novacron_cache_evictions_total",
-    "Entries dropped before their time because the cache was full.",
+    "Entries evicted before expiry because the cache was full.",
     ("engine",),
 )
 LOADS = Counter("novacron_cache_loads_total", "Loaders that were run.", ("engine",))
-BYTES = Gauge("novacron_cache_bytes", "What the entries count against the limit.", ("engine",))
+BYTES = Gauge(
+    "novacron_cache_bytes", "Bytes that the entries count against the size limit.", ("engine",)
+)
 
 ENGINE = "memory"
 
 
 class _Entries(TLRUCache[str, Entry]):
-    """The entries, least recently used first out; counts its evictions."""
+    """An LRU cache with per-entry expiry that counts its evictions."""
 
     def __init__(self, max_bytes: int, clock: Callable[[], float]) -> None:
         super().__init__(
@@ -80,9 +80,9 @@ class MemoryCache:
 
     Args:
       ttl: default lifetime of a value in seconds, counted from the start of its loader.
-      longest: upper limit of every lifetime.
+      max_ttl: upper limit of every lifetime.
       clock: monotonic, in seconds.
-      tell: called with each key that was deleted here.
+      on_delete: called with each key that was deleted here.
     """
 
     engine: ClassVar[str] = ENGINE
@@ -109,7 +109,7 @@ class MemoryCache:
         self._counts = dict.fromkeys(("sets", "deletes", "loads", "load_failures", "oversize"), 0)
 
     def get_nowait(self, key: str) -> bytes | None:
-        """The value, if it is in this process's memory."""
+        """Return the cached value if it is in this process's memory."""
         try:
             value = self._entries[key][0]
         except KeyError:
@@ -121,7 +121,7 @@ class MemoryCache:
         return value
 
     async def get(self, key: str) -> bytes | None:
-        """The value, or None if there is none or it has expired."""
+        """Return the cached value, or None if it is missing or expired."""
         return self.get_nowait(key)
 
     async def delete(self, key: str) -> bool:
@@ -132,10 +132,12 @@ class MemoryCache:
         return there
 
     async def get_or_load(self, key: str, loader: Loader, *, ttl: float | None = None) -> bytes:
-        """The cached value, or else the result of *loader*, which is kept for *ttl* seconds.
+        """Return the cached value, or load it with *loader* and cache it for *ttl* seconds.
 
-        One loader runs for a key at a time; other callers wait and get its value or its exception. If the
-        loading caller is cancelled, a waiting one takes over. If the key is deleted during the load, the
+        One loader runs for a key at a time; other callers wait and get its value or its exception.
+        If the
+        loading caller is cancelled, a waiting one takes over. If the key is deleted during the
+        load, the
         result goes to the callers that already wait, and is not kept.
 
         Raises:
@@ -162,7 +164,7 @@ class MemoryCache:
         self._listeners.append(listener)
 
     def forget(self, key: str | None) -> bool:
-        """Drop *key*, or with None every key, from this process's memory. Returns whether it was there."""
+        """Drop *key*, or all keys for None, from local memory; return whether any was there."""
         for listener in self._listeners:
             listener(key)
         if key is not None:
@@ -213,14 +215,14 @@ class MemoryCache:
         if self._loads.get(key) is load and not self._keep(key, value, until):
             raise CacheLimitError(
                 "a value is too large for the cache",
-                why=f"with its key it takes more than the cache's {self._max_bytes} bytes",
+                why=f"the value and its key exceed the cache size of {self._max_bytes} bytes",
                 remedy="raise the limit",
                 key="cache.max_bytes",
             )
         return value
 
     def _keep(self, key: str, value: bytes, until: float) -> bool:
-        """Returns whether the value fits into the cache."""
+        """Store an entry in memory; return False if it is too large for the cache."""
         # Characters may take up to four bytes each in memory.
         size = len(value) + (len(key) if key.isascii() else sys.getsizeof(key)) + ENTRY_BYTES
         if size > self._max_bytes:
@@ -235,7 +237,7 @@ class MemoryCache:
 def _require(valid: bool) -> None:
     if not valid:
         raise CacheInvalidError(
-            "the cache refused an entry",
-            why="keys are text, values are bytes, and times to live are positive",
+            "invalid cache entry",
+            why="keys must be strings, values bytes, and TTLs positive",
             remedy="this is a defect in NovaCron; report it with this message",
         )

@@ -30,16 +30,14 @@ from novacron.cache.redis_client import RedisClient
 from novacron.config.schema import CacheSettings
 
 LOAD_WAIT: Final = 5.0
-"""Seconds to wait for another node that loads the same value, before loading it here as well."""
+"""How long to wait for another node that is loading the same value."""
 FIRST_PAUSE: Final = 0.001
 LONGEST_PAUSE: Final = 0.05
-"""Seconds between two polls during that wait."""
 
 _VALUE: Final = b"="
 _CLAIM: Final = b"?"
 """Every stored string begins with one of these."""
 _NOTHING: Final = -2
-"""The reply of ``PTTL`` for a missing key."""
 
 # KEYS: name. ARGV: claim, value; without a value the claim is removed.
 _SETTLE: Final = b"""
@@ -51,11 +49,11 @@ return 1
 _SETTLE_NAME: Final = sha1(_SETTLE, usedforsecurity=False).hexdigest().encode()
 
 now: Final[Callable[[], float]] = partial(time.clock_gettime, time.CLOCK_BOOTTIME)
-"""Seconds on a clock that goes on while the machine sleeps, as the others' do."""
+"""Seconds on a clock that, like those of other hosts, keeps running during suspend."""
 
 
 class RedisCache(MemoryCache):
-    """Uses Redis while :meth:`run` runs and the server answers; otherwise memory alone, with the same bound."""
+    """A cache shared through Redis; memory-only, with the same bound, while Redis is down."""
 
     engine: ClassVar[str] = "redis"
 
@@ -77,12 +75,12 @@ class RedisCache(MemoryCache):
         self.client = RedisClient(redis, greeting=[(b"SCRIPT", b"LOAD", _SETTLE)])
         self._prefix = b""
         self._reads: dict[str, object] = {}
-        """A mark for each key that is being read, until it changes."""
+        """A token for each key being read; removed when the key changes."""
 
     async def run(
         self, prefix: str, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> None:
-        """Share the keys that begin with *prefix*, until cancelled. Raises as :meth:`RedisClient.run`."""
+        """Share keys under *prefix* through Redis until cancelled. Raises CacheUnavailableError."""
         self._prefix = prefix.encode()
         await self.client.run((b"SET", prefix + "beat", b"", b"PX", 1), task_status=task_status)
 
@@ -157,7 +155,7 @@ class RedisCache(MemoryCache):
     async def _find_or_claim(
         self, key: str, claim: bytes, milliseconds: int
     ) -> tuple[tuple[bytes, float] | None, bool]:
-        """The value and its expiry, or None if this node has to load it; and whether Redis confirmed *claim*."""
+        """Return a key's value and expiry from Redis, if any, and whether *claim* was stored."""
         name, pause = self._name(key), FIRST_PAUSE
         give_up = self._clock() + LOAD_WAIT
         while True:
@@ -174,7 +172,7 @@ class RedisCache(MemoryCache):
             pause = min(pause * 2, LONGEST_PAUSE)
 
     def _found(self, replies: list[Any] | None, sent: float) -> tuple[bytes, float] | None:
-        """The value and its expiry, from the replies to PTTL and GET that were sent at *sent*."""
+        """Return the value and expiry from the replies to a PTTL and GET sent at *sent*."""
         if replies is None or replies[1] is None or not replies[1].startswith(_VALUE):
             return None
         left = replies[0]
@@ -186,7 +184,7 @@ class RedisCache(MemoryCache):
         return replies[1][1:], sent + (left - 1) / 1000  # the server's clock has whole milliseconds
 
     async def _settle(self, key: str, claim: bytes, value: bytes | None = None) -> None:
-        """If *claim* is still there, replace it by *value*, or remove it."""
+        """If *claim* is still in Redis, replace it with *value*, or remove it."""
         words = [claim] if value is None else [claim, _VALUE + value]
         await self.client.ask((b"EVALSHA", _SETTLE_NAME, 1, self._name(key), *words))
 

@@ -35,25 +35,21 @@ from novacron.security.keys.references import read_secret
 from novacron.system_calls import memfd_create
 
 BEAT: Final = 1.0
-"""Seconds between two looks at whether the server takes values."""
 PAUSE: Final = 0.05
-"""Seconds before a connection that was lost is replaced."""
 CONNECTIONS: Final = 4
-"""As many calls are under way at once; others wait for their turn, within their time."""
 
 FAILURES = Counter(
     "novacron_cache_failures_total", "Calls to Redis that failed, by kind of failure.", ("kind",)
 )
 
 DOUBTS = Counter(
-    "novacron_cache_doubts_total", "Times Redis was lost, and the node went on in memory alone."
+    "novacron_cache_doubts_total",
+    "Times that Redis became unavailable and the cache fell back to memory.",
 )
 
 _KINDS: Final = b"+-:$"
-"""The first bytes that a reply can have."""
 _LONGEST_LINE: Final = 64 * 1024
 _LONGEST: Final = 512 * 1024**2
-"""Bytes of a value: Redis has no longer ones."""
 
 _log = logging.getLogger("novacron.cache")
 
@@ -71,10 +67,10 @@ class _Connection:
         await self.stream.send_all(b"".join(map(pack, commands)))
 
     async def answer(self) -> Any:
-        """The next reply; an error reply is returned as a :class:`Refusal`. Raises ValueError: not RESP."""
+        """Read the next reply, an error as a :class:`Refusal`. Raises ValueError if not RESP."""
         while (end := self._received.find(b"\r\n")) < 0:
             if bytes(self._received[:1]) not in _KINDS or len(self._received) > _LONGEST_LINE:
-                raise ValueError("no answer of a Redis")
+                raise ValueError("invalid Redis reply")
             await self._receive()
         line = self._take(end)
         kind, rest = line[:1], line[1:]
@@ -86,7 +82,7 @@ class _Connection:
         if kind == b":":
             return number
         if kind != b"$" or number > _LONGEST:
-            raise ValueError("no answer of a Redis")
+            raise ValueError("invalid Redis reply")
         if number < 0:
             return None
         while len(self._received) < number + 2:
@@ -107,10 +103,9 @@ class _Connection:
 
 
 class RedisClient:
-    """Connected while :meth:`run` runs. A server that is down gets no calls, so that no caller waits for it.
+    """A Redis client, connected while :meth:`run` runs. Calls fail fast while Redis is down.
 
-    Args:
-      greeting: further commands that every connection begins with.
+    *greeting* holds extra commands to send on each new connection.
     """
 
     def __init__(self, settings: RedisSettings, greeting: Sequence[Words] = ()) -> None:
@@ -123,28 +118,25 @@ class RedisClient:
         ]
         self._give, self._take = trio.open_memory_channel[_Connection](CONNECTIONS)
         self._open = 0
-        """Connections, in use or not."""
+        """Number of open connections, idle or in use."""
         self._lost = trio.Event()
         self.running = False
         self.error: CacheUnavailableError | None = None
-        """Why the server is not used, or takes no values."""
+        """Why the server is unusable or rejects writes."""
         self.connections = 0
         """Connections made so far."""
 
     @property
     def usable(self) -> bool:
-        """Whether calls go to the server. A server that takes no values may still have some."""
+        """Whether calls go to the server. One that rejects writes may still serve reads."""
         return self.running and isinstance(self.error, CacheFullError | CacheFrozenError | None)
 
     async def run(
         self, beat: Words, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> None:
-        """Connect, and stay connected until cancelled.
+        """Connect to Redis and stay connected until cancelled. Raises CacheUnavailableError.
 
-        *beat* is a harmless write, sent each second to learn whether the server takes values.
-
-        Raises:
-          CacheUnavailableError: it cannot be used now; the class tells why.
+        *beat* is a harmless write, sent each second to check that the server accepts writes.
         """
         self.running, self.error = True, None
         try:
@@ -167,7 +159,7 @@ class RedisClient:
             await self._close_idle()
 
     async def ask(self, *commands: Words) -> list[Any] | None:
-        """The replies to *commands*, which are pipelined; None if the server is down or refuses one."""
+        """Pipeline *commands* and return the replies; None if Redis is down or rejects one."""
         if not self.usable:
             return None
         try:
@@ -183,7 +175,7 @@ class RedisClient:
             await self._in_time(self._connect, "connect_timeout")
         await self._in_time(lambda: self._exchange([beat]), "connect_timeout")
         if not self.usable:
-            _log.info("The cache is back on Redis at %s", self._address)
+            _log.info("reconnected to Redis at %s", self._address)
         self.error = None
 
     async def _failed(self, error: CacheUnavailableError) -> None:
@@ -193,7 +185,7 @@ class RedisClient:
         was_usable, self.error = self.usable, error
         if was_usable and not self.usable:
             DOUBTS.inc()
-            _log.warning("The cache goes on in memory: %s", error)
+            _log.warning("cache falls back to memory: %s", error)
             await self._close_idle()
 
     async def _in_time(self, work: Callable[[], Awaitable[T]], setting: str) -> T:
@@ -206,8 +198,8 @@ class RedisClient:
             raise failed(error, self._address) from error
         raise CacheAwayError(
             f"cannot use Redis at {self._address}",
-            why=f"it did not answer within {within:g} s",
-            remedy="see whether it runs, expects TLS as set here, and what holds it up (SLOWLOG)",
+            why=f"timed out after {within:g} s",
+            remedy="check that Redis is running, that the TLS settings match, and its SLOWLOG",
             key=f"{KEY}.{setting}",
         )
 
@@ -259,16 +251,16 @@ class RedisClient:
         self._give.send_nowait(connection)
 
     def _check(self, information: Any) -> None:
-        """Raises CacheProtocolError, ValueError or Refusal unless INFO shows a standalone primary."""
+        """Raise CacheProtocolError, ValueError or Refusal unless Redis is a standalone primary."""
         if not isinstance(information, bytes):
-            raise ValueError("no answer of a Redis")
+            raise ValueError("invalid Redis reply")
         if b"redis_mode:standalone" not in information:
             raise CacheProtocolError(
                 f"cannot use Redis at {self._address}",
-                why="it is a Sentinel, which keeps no values"
+                why="the server is a Sentinel, which stores no values"
                 if b"redis_mode:sentinel" in information
-                else "it is a node of a Redis Cluster, of which each has a part of the keys",
-                remedy="name a Redis that is no part of one, or an address that follows the primary",
+                else "the server is a Redis Cluster node, which holds only some of the keys",
+                remedy="use a standalone Redis, or an address that follows the primary",
                 key=f"{KEY}.address",
             )
         if b"role:master" not in information:
@@ -286,18 +278,15 @@ class RedisClient:
 
 
 def pack(words: Words) -> bytes:
-    """A command as a RESP array of strings."""
+    """Encode a command as a RESP array of strings."""
     packed = [word if isinstance(word, bytes) else str(word).encode() for word in words]
     return b"*%d\r\n" % len(packed) + b"".join(b"$%d\r\n%s\r\n" % (len(w), w) for w in packed)
 
 
 def read_credentials(settings: RedisSettings) -> tuple[str | None, ssl.SSLContext | None]:
-    """The password and the TLS context. Read for each connection, so that renewed ones are used. Blocks
-    on the disk.
+    """Read the Redis password and TLS context, for each connection so that renewals apply.
 
-    Raises:
-      CacheDeniedError: the password cannot be read.
-      CacheIdentityError: a file that TLS needs cannot be used.
+    Blocks on the disk. Raises CacheDeniedError or CacheIdentityError if either is unusable.
     """
     password = None
     if settings.password is not None:
@@ -306,8 +295,8 @@ def read_credentials(settings: RedisSettings) -> tuple[str | None, ssl.SSLContex
         except UnicodeDecodeError as error:
             raise CacheDeniedError(
                 "cannot use the password for Redis",
-                why="it is not UTF-8",
-                remedy="give the user another one, here and in its ACL",
+                why="the password is not valid UTF-8",
+                remedy="set another password, here and in the Redis ACL",
                 key=f"{KEY}.password",
             ) from error
     return password, None if settings.tls == "off" else _context(settings)
@@ -341,8 +330,8 @@ def _load_client_certificate(
     if reference is None:
         raise CacheIdentityError(
             f"cannot use the certificate {certificate}",
-            why="its private key is not set",
-            remedy="set the key as well, or neither",
+            why="no private key is set",
+            remedy="set both the certificate and the private key, or neither",
             key=f"{KEY}.private_key",
         )
     key = _secret(reference, "private_key", CacheIdentityError)
@@ -363,6 +352,6 @@ def _unusable(path: str, error: OSError, key: str) -> CacheIdentityError:
     return CacheIdentityError(
         f"cannot use the certificate {path}",
         why=str(why).replace("_", " ").lower(),
-        remedy="correct the path, or put a PEM file there that belongs to its key",
+        remedy="correct the path, or provide a PEM file that matches its key",
         key=f"{KEY}.{key}",
     )

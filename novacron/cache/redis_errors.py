@@ -19,7 +19,7 @@ from novacron.cache.errors import (
 )
 
 KEY = "cache.redis"
-"""Where the configuration keys are."""
+"""Prefix of the Redis configuration keys."""
 
 RIGHTS: Final = (
     "+get +set +pttl +unlink +evalsha +script|load +publish +info +select +client|setname"
@@ -28,11 +28,11 @@ RIGHTS: Final = (
 
 
 class Refusal(Exception):
-    """An error that the server answered with: a word in capitals, mostly, and a sentence."""
+    """An error reply from Redis: usually an upper-case code and a message."""
 
 
 def failed(error: BaseException, address: str) -> CacheUnavailableError:
-    """The cache error for *error* on a connection to *address*. A ValueError is a malformed reply."""
+    """Convert a Redis connection failure to a cache error. ValueError means a malformed reply."""
     what = f"cannot use Redis at {address}"
     why = "the connection was closed"
     for cause in _causes(error):
@@ -43,18 +43,18 @@ def failed(error: BaseException, address: str) -> CacheUnavailableError:
         if isinstance(cause, ValueError):
             return CacheProtocolError(
                 what,
-                why="what answers there does not speak Redis's protocol",
-                remedy="see what listens on that address, and whether it expects TLS",
+                why="the server does not speak the Redis protocol",
+                remedy="check what listens on that address, and whether it expects TLS",
                 key=f"{KEY}.address",
             )
         if isinstance(cause, OSError) and cause.strerror:
-            # Not its own text, where there is a number: Trio's has the address as a Python value in it.
+            # Prefer the errno's text: Trio's message contains the address as a Python value.
             number = cause.errno or 0
             why = os.strerror(number) if number > 0 else cause.strerror
     return CacheAwayError(
         what,
         why=why,
-        remedy="see whether the server runs, can be reached, and expects TLS as set here",
+        remedy="check that Redis is running and reachable, and that the TLS settings match",
         key=f"{KEY}.address",
     )
 
@@ -65,57 +65,57 @@ def _refused(text: str, address: str) -> CacheUnavailableError:
     if said.startswith(("NOAUTH", "WRONGPASS", "DENIED", "ERR AUTH")):
         return CacheDeniedError(
             what,
-            why=f"it refuses the credentials ({said})",
-            remedy="correct user and password here, or protected-mode and the ACL users there",
+            why=f"the server rejected the credentials ({said})",
+            remedy="correct the user and password here, or protected-mode and the ACL users in Redis",
             key=f"{KEY}.password",
         )
     if said.startswith("NOPERM"):
         return CacheDeniedError(
             what,
-            why=f"the user may not do what the node needs ({said})",
-            remedy=f"give it these rights on keys and channels of the prefix: {RIGHTS}",
+            why=f"the Redis user lacks a required permission ({said})",
+            remedy=f"grant the user these permissions on the prefix's keys and channels: {RIGHTS}",
             key=f"{KEY}.user",
         )
     if said.startswith(("READONLY", "MASTERDOWN")):
         return CacheReadOnlyError(
             what,
-            why="it is a replica, which takes no changes and may lag behind",
-            remedy="name the primary, or an address that follows it",
+            why="the server is a read-only replica and may lag behind",
+            remedy="use the primary, or an address that follows it",
             key=f"{KEY}.address",
         )
     if said.startswith(("BUSY ", "LOADING", "NOSCRIPT", "ERR max number")):
         return CacheAwayError(
             what,
-            why=f"it serves nobody now ({said})",
-            remedy="see the runbook cache-away; the node goes back to it by itself",
+            why=f"the server is temporarily unavailable ({said})",
+            remedy="see the runbook cache-away; the node reconnects automatically",
             key=f"{KEY}.address",
         )
     if said.startswith(("ERR unknown", "ERR syntax")):
-        command = said.partition(",")[0]  # behind it are values
+        command = said.partition(",")[0]  # The rest holds values.
         return CacheProtocolError(
             what,
-            why=f"it does not know what the node asks for ({command})",
-            remedy="the node needs Redis 7 or newer, with these commands enabled",
+            why=f"the server does not support a required command ({command})",
+            remedy="use Redis 7 or newer, with the required commands enabled",
             key=f"{KEY}.address",
         )
     if said.startswith("OOM"):
         return CacheFullError(
-            f"Redis at {address} takes no more values",
+            f"Redis at {address} is out of memory",
             why=said,
-            remedy="give it more memory or a maxmemory-policy that evicts",
+            remedy="give Redis more memory, or a maxmemory-policy that evicts",
             key=f"{KEY}.address",
         )
     if said.startswith(("MISCONF", "NOREPLICAS")):
         return CacheFrozenError(
-            f"Redis at {address} takes no changes",
+            f"Redis at {address} rejects writes",
             why=said,
-            remedy="free or mend the disk it saves to, or bring back its replicas",
+            remedy="free or repair the disk that Redis saves to, or restore its replicas",
             key=f"{KEY}.address",
         )
     return CacheRefusedError(
         f"Redis at {address} refused a command",
         why=said,
-        remedy="see whether something else uses the same keys",
+        remedy="check whether another application uses the same keys",
         key=f"{KEY}.prefix",
     )
 
@@ -126,14 +126,14 @@ def _tls_failure(error: ssl.SSLError, what: str) -> CacheIdentityError:
         key = "address" if "mismatch" in message else "ca_certificate"
         return CacheIdentityError(
             what,
-            why=f"its certificate is not accepted: {message.rstrip('.')}",
-            remedy="renew it, or correct the name in the address or the authority that is trusted",
+            why=f"the server's certificate is not trusted: {message.rstrip('.')}",
+            remedy="renew the certificate, or correct the host name in the address or the trusted CA",
             key=f"{KEY}.{key}",
         )
     return CacheIdentityError(
         what,
         why=f"TLS failed: {(error.reason or str(error)).replace('_', ' ').lower()}",
-        remedy="see whether the server expects TLS, and a certificate of its clients",
+        remedy="check whether the server expects TLS and a client certificate",
         key=f"{KEY}.tls",
     )
 

@@ -1,6 +1,7 @@
-"""Logging: the standard library's, formatted, redacted, and written without holding anybody up.
+"""Logging on the standard library: formatted, redacted, and written without blocking callers.
 
-Code logs with ``logging.getLogger("novacron.<package>")`` and gives fields as ``extra={…}``. structlog
+Code logs with ``logging.getLogger("novacron.<package>")`` and gives fields as ``extra={…}``.
+structlog
 would add 18 to 45 ms to every boot, beside ``logging``, which the libraries we use import anyway.
 """
 

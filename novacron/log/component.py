@@ -28,12 +28,11 @@ log = logging.getLogger("novacron.log")
 FILE_NAME = "novacron.log"
 
 OPEN_DEADLINE = 1.0
-"""Seconds the boot waits for the file to open. A disk that takes longer is waited for in the
-thread; the lines are kept meanwhile."""
+"""After this the boot continues, and lines are queued until the file opens."""
 
 
 class _FileHandler(logging.Handler):
-    """Formats in the caller's thread, where the record's arguments still are what they were."""
+    """Formats records in the caller's thread, before their arguments can change."""
 
     def __init__(self, writer: LogWriter) -> None:
         super().__init__()
@@ -47,8 +46,7 @@ class _FileHandler(logging.Handler):
 class Logger(ReloadableComponent, ObservableComponent):
     """Writes every record to the file as JSON lines, besides standard error.
 
-    No disk can fail the boot here: where the file cannot be written, the node says so and logs to
-    standard error alone.
+    A disk error never fails the boot: the node warns and logs to standard error only.
     """
 
     name: ClassVar[str] = "logger"
@@ -65,7 +63,7 @@ class Logger(ReloadableComponent, ObservableComponent):
         self._warning = ""
 
     async def initialize(self, nursery: trio.Nursery) -> None:
-        """Open the file and hand it what was logged so far."""
+        """Open the log file and write the records buffered so far."""
         early.set_level(self.settings.log_level)
         formatters.bind(boot_id=self.node.boot_id)
         if not self.settings.log_file:
@@ -78,7 +76,7 @@ class Logger(ReloadableComponent, ObservableComponent):
             try:
                 token.run_sync_soon(call, *args)
             except trio.RunFinishedError:
-                return  # The node has stopped: nobody is left to tell.
+                return  # The node has stopped.
 
         self._writer = LogWriter(
             self.data.log / FILE_NAME,
@@ -94,7 +92,9 @@ class Logger(ReloadableComponent, ObservableComponent):
         logging.getLogger().addHandler(self._handler)
         self._writer.start()
         if lost:
-            log.warning("early records did not reach the log file", extra={"lost": lost})
+            log.warning(
+                "early log records were dropped before the log file opened", extra={"lost": lost}
+            )
         with trio.move_on_after(OPEN_DEADLINE):
             await opened.wait()
 
@@ -114,8 +114,7 @@ class Logger(ReloadableComponent, ObservableComponent):
             return Health(HealthState.HEALTHY, details=self.statistics())
         return Health(
             HealthState.DEGRADED,
-            f"the log file {writer.path} cannot be written: {writer.failure}; "
-            "standard error still gets everything",
+            f"cannot write the log file {writer.path}: {writer.failure}; logging to standard error only",
             self.statistics(),
         )
 
@@ -133,7 +132,7 @@ class Logger(ReloadableComponent, ObservableComponent):
     def _warn(self, reason: str) -> None:
         path = self.data.log / FILE_NAME
         self._warning = (
-            f"the log file {path} cannot be written ({reason}); logging to standard error alone. "
+            f"cannot write the log file {path} ({reason}); logging to standard error only. "
             "Make it writable for this user, or set system.log_file to false [system.log_file]"
         )
         self.node.warn(self._warning)
@@ -143,7 +142,7 @@ class Logger(ReloadableComponent, ObservableComponent):
 
 
 def _loss_notice(lost: int) -> str:
-    """A line that says how many are missing, in the file's own format."""
+    """Return a JSON log line that reports how many lines were dropped."""
     record = logging.makeLogRecord(
         {
             "name": "novacron.log",

@@ -1,8 +1,4 @@
-"""Logging before the logger component runs: standard error now, the file as soon as it is open.
-
-:func:`configure` is for the entry point. What is logged before the component has opened its file is
-kept, bounded, and handed over by :func:`hand_over`.
-"""
+"""Logs to standard error at startup, and buffers records until the log file is open."""
 
 from __future__ import annotations
 
@@ -17,16 +13,15 @@ from typing import Any, TextIO
 from novacron.log.formatters import JsonFormatter, PlainFormatter, message_of
 
 MAX_EARLY = 1000
-"""Records. A boot logs some dozens before its file opens; at level debug some hundreds."""
+"""A boot logs dozens before its file opens, or hundreds at level debug."""
 
 log = logging.getLogger("novacron.log")
 
 
 class StandardErrorHandler(logging.Handler):
-    """Writes to what ``sys.stderr`` is at that moment: a live view redirects it while it draws.
+    """Writes to the current ``sys.stderr``, which a live boot view may redirect.
 
-    A record with the field ``shown`` tells the file what the boot's view has told the person
-    already, in better words.
+    Unless the format is JSON, it skips records marked ``shown``: the view has displayed them.
     """
 
     def emit(self, record: logging.LogRecord) -> None:
@@ -37,12 +32,12 @@ class StandardErrorHandler(logging.Handler):
             stream.write(self.format(record) + "\n")
             stream.flush()
         except (OSError, ValueError):
-            # The reader went away (a closed pipe, a closed stream): there is nobody to tell.
+            # The pipe or stream is closed, so the error cannot be reported.
             return
 
 
 class EarlyBuffer(logging.Handler):
-    """Keeps the first records for the file."""
+    """Buffers the first records until the log file is open."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -50,11 +45,11 @@ class EarlyBuffer(logging.Handler):
         self.lost = 0
 
     def emit(self, record: logging.LogRecord) -> None:
-        # The first ones tell how it began; what comes later is on standard error as well.
+        # Keep the first records; later ones are still on standard error.
         if len(self.records) >= MAX_EARLY:
             self.lost += 1
             return
-        # Arguments may change until the file opens: the words are fixed now.
+        # Format now: the arguments may change before the file opens.
         record.msg, record.args = message_of(record), None
         self.records.append(record)
 
@@ -69,7 +64,7 @@ _state = _State()
 
 
 def resolve_format(format: str) -> str:
-    """What ``auto`` means for this standard error: ``console`` on a terminal, else ``plain``."""
+    """Resolve the log format ``auto`` to ``console`` on a terminal, otherwise ``plain``."""
     if format != "auto":
         return format
     terminal = sys.stderr is not None and sys.stderr.isatty()
@@ -77,11 +72,10 @@ def resolve_format(format: str) -> str:
 
 
 def configure(level: str, format: str) -> None:
-    """Log to standard error from now on, and keep the records for the file. May be called again.
+    """Start logging to standard error, and buffer records for the file. May be called again.
 
-    *level* is ``system.log_level``; *format* ``system.log_format``. Libraries below the root logger
-    are heard from level warning on. With ``console`` a live view shows the boot, so standard error
-    gets warnings and errors only, unless *level* is debug.
+    Libraries log from level warning up. With ``console`` a live view shows the boot, so standard
+    error gets only warnings and errors, unless *level* is debug.
     """
     root = logging.getLogger()
     if _state.stderr is None:
@@ -97,7 +91,7 @@ def configure(level: str, format: str) -> None:
 
 
 def set_level(level: str) -> None:
-    """Change the least severe level that is logged, at once and everywhere."""
+    """Set the minimum log level for all handlers."""
     number = logging.getLevelNamesMapping()[level.upper()]
     logging.getLogger("novacron").setLevel(number)
     logging.getLogger().setLevel(max(number, logging.WARNING))
@@ -107,7 +101,7 @@ def set_level(level: str) -> None:
 
 
 def hand_over(receive: Callable[[logging.LogRecord], None]) -> int:
-    """Give the kept records to *receive*, in order, and keep no more; returns how many were lost."""
+    """Pass the buffered records to *receive* and stop buffering; return how many were lost."""
     buffer, _state.buffer = _state.buffer, None
     if buffer is None:
         return 0
@@ -118,7 +112,7 @@ def hand_over(receive: Callable[[logging.LogRecord], None]) -> int:
 
 
 def _capture() -> None:
-    """Send warnings and errors nobody caught to the log."""
+    """Send Python warnings and uncaught exceptions to the log."""
     logging.captureWarnings(True)
     sys.excepthook = _uncaught
     threading.excepthook = _uncaught_in_thread
@@ -129,7 +123,7 @@ def _uncaught(kind: type[BaseException], error: BaseException, trace: TracebackT
     if issubclass(kind, KeyboardInterrupt):
         sys.__excepthook__(kind, error, trace)
         return
-    log.critical("an error was not caught", exc_info=(kind, error, trace))
+    log.critical("uncaught exception", exc_info=(kind, error, trace))
 
 
 def _uncaught_in_thread(args: threading.ExceptHookArgs) -> None:
@@ -137,7 +131,7 @@ def _uncaught_in_thread(args: threading.ExceptHookArgs) -> None:
         return
     name = args.thread.name if args.thread is not None else "unknown"
     log.critical(
-        "an error in a thread was not caught",
+        "uncaught exception in a thread",
         exc_info=(args.exc_type, args.exc_value, args.exc_traceback),
         extra={"thread_name": name},
     )
@@ -148,7 +142,7 @@ def _unraisable(unraisable: Any) -> None:
     if error is None:
         return
     log.error(
-        "an error could not be raised where it happened",
+        "unraisable exception",
         exc_info=(type(error), error, unraisable.exc_traceback),
         extra={"where": unraisable.err_msg or "in a finalizer"},
     )

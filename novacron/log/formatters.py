@@ -1,4 +1,4 @@
-"""Log records as lines: JSON for machines, plain for people. Both masked by ``redaction``."""
+"""Formats log records as JSON or plain text, with secrets masked."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from novacron.errors import NovaCronError
 from novacron.log.redaction import mask
 
 MAX_LINE = 65536
-"""Characters. One record must not fill the queue, nor what reads the log afterwards."""
+"""One record must not flood the queue or log consumers."""
 
 _STANDARD = frozenset(vars(logging.makeLogRecord({}))) | {
     "message",
@@ -31,7 +31,7 @@ def bind(**fields: str) -> None:
 
 
 def timestamp(created: float) -> str:
-    """*created*, seconds since the epoch, as RFC 3339 in UTC with milliseconds."""
+    """Format seconds since the epoch as RFC 3339 in UTC, with milliseconds."""
     # Rounded down once: rounding the parts apart would now and then show the previous second.
     milliseconds = int(created * 1000)
     seconds, rest = divmod(milliseconds, 1000)
@@ -39,15 +39,15 @@ def timestamp(created: float) -> str:
 
 
 def message_of(record: logging.LogRecord) -> str:
-    """The record's message, also where its arguments do not fit its format."""
+    """Return a record's message, even if its arguments do not match its format."""
     try:
         return record.getMessage()
     except Exception as error:  # A wrong log call must not become the failure it reports.
-        return f"{record.msg} (log arguments do not fit: {error})"
+        return f"{record.msg} (log arguments do not match the format: {error})"
 
 
 def fields_of(record: logging.LogRecord) -> dict[str, Any]:
-    """The fields given as ``extra``, and the current span: records are formatted where they are made."""
+    """Return a record's ``extra`` fields and the ids of the current span."""
     fields = {name: value for name, value in vars(record).items() if name not in _STANDARD}
     if span := spans.current():
         fields |= {"trace_id": span.trace_id.hex(), "span_id": span.id.hex()}
@@ -55,7 +55,7 @@ def fields_of(record: logging.LogRecord) -> dict[str, Any]:
 
 
 def exception_of(record: logging.LogRecord) -> dict[str, str] | None:
-    """The record's exception as text, with what our errors know beyond it."""
+    """Return a record's exception as text fields, with any code, remedy and key."""
     if not record.exc_info or record.exc_info[1] is None:
         return {"traceback": record.exc_text} if record.exc_text else None
     error = record.exc_info[1]
@@ -76,11 +76,11 @@ def _text_of(value: object) -> str:
     try:
         return str(value)
     except Exception:
-        return f"<{type(value).__qualname__} that cannot be shown>"
+        return f"<unprintable {type(value).__qualname__}>"
 
 
 def _finite(value: Any, depth: int = 0) -> Any:
-    """*value* with what JSON has no word for as text; for the rare record that has such."""
+    """Convert the values that JSON cannot represent to text."""
     if depth > 8:
         return "…"
     if isinstance(value, dict):
@@ -111,7 +111,7 @@ class JsonFormatter(logging.Formatter):
             **_context,
         }
         for name, value in fields_of(record).items():
-            # A field may not pass for one of ours.
+            # An extra field must not shadow a built-in one.
             line[f"{name}_" if name in line or name in ("exception", "stack") else name] = value
         exception = exception_of(record)
         if exception is not None:
@@ -129,7 +129,7 @@ class JsonFormatter(logging.Formatter):
 
 
 def _shortened(line: dict[str, Any]) -> dict[str, Any]:
-    """*line* within :data:`MAX_LINE`, still an object."""
+    """Truncate the fields of a JSON log line to fit :data:`MAX_LINE_CHARS`."""
     short: dict[str, Any] = {}
     for name, value in line.items():
         # Masked before it is cut: half a secret is not recognised any more.

@@ -1,8 +1,7 @@
-"""Secrets do not reach a log: registered values and API tokens are masked in the finished line.
+"""Masks registered secrets and API tokens in log lines.
 
-The finished line is where message, arguments, extra fields and exception text have come together,
-so one pass there misses none of them. A value is masked in the forms it takes on its way into a
-line: as it is, escaped as JSON and ``repr`` escape it, in base64 and in hexadecimal.
+One pass over the formatted line covers message, arguments, extra fields and exception text. A value
+is masked verbatim, escaped by JSON or ``repr``, in base64 and in hexadecimal.
 """
 
 from __future__ import annotations
@@ -13,10 +12,10 @@ import json
 MASK = "[redacted]"
 
 MIN_LENGTH = 6
-"""Characters; masking a shorter value would tear holes into every line and hide nothing."""
+"""Masking a shorter value would garble unrelated text and hide nothing."""
 
 TOKEN_PREFIXES = ("nct_", "ncc_", "ncs_", "ncj_")
-"""Of a node's own API tokens, of a cluster's, and of those that nodes join with."""
+"""Prefixes of node, cluster and join tokens."""
 
 _forms: dict[str, int] = {}
 """Text to look for, and how many registered values have it."""
@@ -25,17 +24,14 @@ _ordered: tuple[str, ...] = ()
 
 
 def register_secret(secret: str | bytes) -> None:
-    """Mask *secret* in every log record from now on.
-
-    Values shorter than :data:`MIN_LENGTH` are ignored. Registering twice is harmless.
-    """
+    """Mask *secret* in all further log records, unless it is too short. Safe to repeat."""
     for form in _forms_of(secret):
         _forms[form] = _forms.get(form, 0) + 1
     _order()
 
 
 def forget_secret(secret: str | bytes) -> None:
-    """Undo one :func:`register_secret` of a value that is no secret any more."""
+    """Undo one :func:`register_secret` call."""
     for form in _forms_of(secret):
         left = _forms.get(form, 0) - 1
         if left > 0:
@@ -79,7 +75,7 @@ def _forms_of(secret: str | bytes) -> set[str]:
 
 
 def mask(text: str) -> str:
-    """*text* without any registered secret or token."""
+    """Return *text* with all registered secrets and tokens masked."""
     for form in _ordered:
         if form in text:
             text = text.replace(form, MASK)

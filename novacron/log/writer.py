@@ -14,10 +14,9 @@ from novacron import observe
 from novacron.durable import make_directory
 
 MAX_QUEUED = 4 * 1024 * 1024
-"""Characters. Some 20,000 usual lines: half a minute of a busy node while the disk hangs."""
+"""About 20,000 typical lines: half a minute of a busy node while the disk hangs."""
 
 RETRY_AFTER = 30.0
-"""Seconds between attempts to write again after the disk refused."""
 
 _dropped = observe.Counter(
     "novacron_log_dropped_total", "Log lines lost because the file could not keep up"
@@ -27,10 +26,9 @@ _dropped = observe.Counter(
 class LogWriter:
     """Appends lines to *path*, rotating it at *max_bytes* and keeping *count* old files.
 
-    Who starts it closes it. :meth:`put` may be called from any thread and never blocks on the
-    disk. When the disk refuses (full, read-only, gone), *on_failure* is called once with the
-    reason, from the writer's thread, and lines are dropped and counted until it works again. It
-    is tried again also while no line comes; *on_recovery* is called when it works.
+    :meth:`put` is thread-safe and never blocks on the disk. On a write error, the writer's thread
+    calls *on_failure* once, and lines are dropped and counted. It retries even while idle, and
+    calls *on_recovery* on success.
     """
 
     def __init__(
@@ -68,11 +66,11 @@ class LogWriter:
         self._thread = threading.Thread(target=self._run, name="novacron-log", daemon=True)
 
     def start(self) -> None:
-        """Start the thread; *on_open* is called from it when the first attempt to open is over."""
+        """Start the writer thread, which calls *on_open* after its first attempt to open."""
         self._thread.start()
 
     def put(self, line: str) -> None:
-        """Queue *line*, without its end; dropped and counted when the queue is full."""
+        """Queue a log *line* without its newline; drop and count it if the queue is full."""
         with self._wake:
             if self._closing or self._queued + len(line) > self._max_queued:
                 self._drop(1)
@@ -82,7 +80,7 @@ class LogWriter:
             self._wake.notify()
 
     def close(self, timeout: float) -> bool:
-        """Write what is queued and stop; blocks up to *timeout* seconds. False: lines are lost."""
+        """Flush and stop, waiting up to *timeout* seconds; return False if lines were lost."""
         with self._wake:
             self._closing = True
             self._wake.notify()
@@ -116,11 +114,11 @@ class LogWriter:
             self._descriptor = -1
 
     def _retry_in(self) -> float | None:
-        """Seconds until the disk that refused is tried again; None while it works."""
+        """Return the seconds until the next write retry, or None if writes succeed."""
         return None if self.failure is None else max(0.0, self._retry_at - time.monotonic())
 
     def _write(self, batch: list[str], lost: int) -> None:
-        """Append *batch* and a notice of *lost* lines, which on a quiet node is what tries the disk."""
+        """Append *batch* and a notice of *lost* lines, which also probes the disk when idle."""
         if self._descriptor < 0 and time.monotonic() >= self._retry_at:
             self._try_open()
         if self._descriptor < 0:
@@ -168,7 +166,7 @@ class LogWriter:
             self._fail(exc)
 
     def _open(self) -> None:
-        # Never through a link: whoever can plant one in the directory could aim the node's writes.
+        # Never follow a symlink: it could redirect the node's writes.
         flags = os.O_RDWR | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW
         self._descriptor = os.open(self.path, flags, 0o600)
         self._size = os.fstat(self._descriptor).st_size
@@ -177,7 +175,7 @@ class LogWriter:
             self._append([b"\n"])
 
     def _follow(self) -> None:
-        """Open anew when somebody else moved or removed the file (logrotate, an operator)."""
+        """Reopen the log file if it was moved or removed, e.g. by logrotate."""
         try:
             there = os.stat(self.path, follow_symlinks=False)
         except FileNotFoundError:
