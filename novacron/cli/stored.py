@@ -1,4 +1,4 @@
-"""A node's data directory, opened for the commands that work without a running node."""
+"""Direct access to a node's data directory, for commands that need no running node."""
 
 from __future__ import annotations
 
@@ -26,19 +26,19 @@ Subparsers: TypeAlias = "argparse._SubParsersAction[argparse.ArgumentParser]"
 
 
 class NoNodeError(SecurityError, NotFoundError):
-    """The directory is not a node's."""
+    """The directory is not a node's data directory."""
 
     code = "cli.no_node"
 
 
 class WrongUserError(SecurityError, DeniedError):
-    """The files would belong to somebody the node is not."""
+    """The command runs as a user other than the owner of the data directory."""
 
     code = "cli.wrong_user"
 
 
 class ArgumentError(SecurityError, InvalidError):
-    """An argument that the parser could not judge makes no sense."""
+    """An argument is invalid in a way that the parser cannot detect."""
 
     code = "cli.argument"
 
@@ -51,7 +51,7 @@ def add_action(
     examples: Sequence[tuple[str, str]],
     exit_codes: dict[str, str] | None = None,
 ) -> argparse.ArgumentParser:
-    """One action of a command, with the options they all take."""
+    """Add a subcommand with ``--json`` and the configuration options."""
     parser = actions.add_parser(
         name,
         help=help,
@@ -59,22 +59,20 @@ def add_action(
         formatter_class=Formatter,
         epilog=manual(examples=examples, exit_codes=exit_codes),
     )
-    parser.add_argument("--json", action="store_true", help="print one JSON document")
+    parser.add_argument("--json", action="store_true", help="print the result as JSON")
     add_configuration_options(parser)
     return parser
 
 
 class StoredNode:
-    """A node's data directory and the settings that say how to read it."""
+    """A node's data directory and settings, accessed without the running node."""
 
     def __init__(self, args: argparse.Namespace, *, change: bool) -> None:
-        """
-        Args:
-          change: The command will write.
+        """Open the data directory; *change* says that the command will write to it.
 
         Raises:
-          NoNodeError: no node has booted there.
-          WrongUserError: with *change*, and the directory is another user's.
+          NoNodeError: No node has booted there.
+          WrongUserError: The directory is unreadable or, with *change*, owned by another user.
         """
         from novacron.config import data_directory_for
         from novacron.config.options import load_beside_node
@@ -86,7 +84,7 @@ class StoredNode:
             owner = os.stat(self.directory.secrets).st_uid
         except PermissionError as exc:
             raise WrongUserError(
-                f"cannot look into {root}",
+                f"cannot read {root}",
                 why="permission denied",
                 remedy="run this with sudo",
                 key="system.data_dir",
@@ -95,20 +93,19 @@ class StoredNode:
             raise NoNodeError(
                 f"cannot find a node in {root}",
                 why="no node has booted on this data directory",
-                remedy="name the node's with --data-dir, or start the node once",
+                remedy="give the node's data directory with --data-dir, or start the node once",
                 key="system.data_dir",
             ) from exc
         if change and owner != os.geteuid():
             raise WrongUserError(
                 f"refusing to write to {root}",
-                why=f"it belongs to user {owner}, who could not read what user {os.geteuid()} "
-                "writes",
-                remedy=f"run this with sudo; if {root} has lost its owner, run: chown {owner} {root}",
+                why=f"the directory is owned by user {owner}, who could not read files written by user {os.geteuid()}",
+                remedy=f"run this with sudo; if {root} has the wrong owner, run: chown {owner} {root}",
                 key="system.data_dir",
             )
 
     def node_id(self) -> str:
-        """The node's id. Raises NoNodeError if it cannot be read."""
+        """Read the node's id. Raises NoNodeError if that fails."""
         from novacron.environment.identity import decode_identity
 
         try:
@@ -117,12 +114,12 @@ class StoredNode:
             raise NoNodeError(
                 f"cannot read the node's identity {self.directory.identity}",
                 why=exc.strerror or "" if isinstance(exc, OSError) else str(exc),
-                remedy="restore it from a backup, or start the node once",
+                remedy="restore the file from a backup, or start the node once",
                 key="system.node_id",
             ) from exc
 
     def keyring(self) -> Keyring:
-        """The open keyring. A PIN that a hardware module refused before is tried once more."""
+        """Open the keyring, retrying once a PIN that the HSM rejected earlier."""
         from novacron.security.keys.keyring import Keyring
 
         keyring = Keyring.of(self.settings.security, self.directory, insist=True)
@@ -142,7 +139,7 @@ class StoredNode:
         return JoinTokens(self.directory)
 
     def issuer(self) -> Issuer:
-        """The issuer of certificates. Raises NotAuthorityError if this node holds no authority."""
+        """Open the certificate issuer. Raises NotAuthorityError if this node has no CA key."""
         from novacron.security.pki.issuer import Issuer, check_holds_authority
         from novacron.security.pki.revocations import Revocations
 
@@ -157,7 +154,7 @@ class StoredNode:
         return issuer
 
     def record(self, action: str, target: str, **details: object) -> None:
-        """Note in the audit log what is about to be done."""
+        """Record in the audit log the action that is about to be performed."""
         from novacron.security.audit.log import AuditLog
 
         audit = AuditLog.of(self.settings.security, self.directory)
@@ -168,7 +165,7 @@ class StoredNode:
 
 
 def duration(text: str) -> float:
-    """Seconds of ``90s``, ``30m``, ``12h``, ``30d`` or a bare number; for argparse."""
+    """Parse ``90s``, ``30m``, ``12h``, ``30d`` or a bare number into seconds."""
     from novacron.text import seconds as seconds_of
 
     try:
@@ -176,21 +173,19 @@ def duration(text: str) -> float:
     except ValueError:
         seconds = 0.0
     if not 1 <= seconds <= 3650 * 86400:
-        raise argparse.ArgumentTypeError(
-            "write 90s, 30m, 12h or 30d; at least a second, at most 3650d"
-        )
+        raise argparse.ArgumentTypeError("expected 90s, 30m, 12h or 30d, from 1s to 3650d")
     return seconds
 
 
 def report(args: argparse.Namespace, document: Any, text: str) -> int:
-    """Print a command's result: *document* with --json, else *text*. Returns the exit code 0."""
+    """Print a command's result, *document* with --json or else *text*, and return 0."""
     print(as_json(document) if args.json else text)
     return 0
 
 
 @contextlib.contextmanager
 def new_file(path: str) -> Iterator[BinaryIO]:
-    """Create *path* with mode 0600. After a failure it is removed: a part could pass for the whole."""
+    """Create *path* with mode 0600 for writing; on failure, remove the partial file."""
     try:
         with rights.writing(path):
             descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
@@ -198,7 +193,7 @@ def new_file(path: str) -> Iterator[BinaryIO]:
         raise ArgumentError(
             f"cannot create {path}",
             why=exc.strerror or type(exc).__name__,
-            remedy="name a file that does not exist, in a directory you may write to",
+            remedy="choose a new file in a writable directory",
         ) from exc
     try:
         with os.fdopen(descriptor, "wb") as file:
@@ -211,5 +206,5 @@ def new_file(path: str) -> Iterator[BinaryIO]:
         raise ArgumentError(
             f"cannot write {path}",
             why=exc.strerror or type(exc).__name__,
-            remedy="free space there, or name a file on another file system",
+            remedy="free up space, or choose another file system",
         ) from exc

@@ -1,6 +1,6 @@
-"""Streams of a node: a console, a port of a guest, a file on its way. WebSocket, on Trio.
+"""WebSocket streams to a node: consoles, guest ports and exports.
 
-Trio and its WebSocket are imported by the functions that use them: most commands open no stream.
+Trio and trio-websocket are imported lazily, because most commands open no stream.
 """
 
 from __future__ import annotations
@@ -24,42 +24,40 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 OPENING = 15.0
-"""Seconds for the connection, TLS and the node's answer."""
+"""Covers the connection, TLS and the WebSocket handshake."""
 CLOSING = 2.0
 KEEP_ALIVE = 20.0
-"""Seconds between two pings: less than what routers on the way forget a quiet connection after."""
+"""Shorter than the idle timeout of NAT routers and firewalls."""
 MESSAGE = 1024 * 1024
-"""Bytes of one message that is sent."""
 MOST_RECEIVED = 16 * 1024 * 1024
 READ = 256 * 1024
 
 _NORMAL = 1000
-"""The only close code of a stream that came to its end."""
 _CUT = (1001, 1006, 1012)
-"""Close codes of a node that stops, a connection that broke, and a gateway that restarts."""
+"""Close codes of a stopping node, a broken connection and a restarting gateway."""
 _PEER_LOST = "http.stream_lost"
-"""The problem code where the node that has the VM went away behind the one that relays."""
+"""The problem code sent when a relaying node loses the node that hosts the VM."""
 
 
 class StreamBrokenError(ApiError, TransientError):
-    """A stream ended before what it was for was done."""
+    """A stream ended prematurely."""
 
     code = "cli.stream"
 
 
 class StreamCutError(StreamBrokenError):
-    """A node or a gateway went away; the stream can be opened again once it is back."""
+    """A node or gateway disconnected; the stream can be reopened when it is back."""
 
 
 class Stream:
-    """One open stream. Bytes are data; a JSON object is what the two sides tell each other."""
+    """An open WebSocket stream: binary messages are data, JSON objects are control messages."""
 
     def __init__(self, connection: WebSocketConnection, what: str) -> None:
         self._connection = connection
         self._what = what
 
     async def send(self, data: bytes | str) -> None:
-        """Raises StreamBrokenError."""
+        """Send one message. Raises StreamBrokenError if the connection is closed."""
         from trio_websocket import ConnectionClosed
 
         try:
@@ -72,11 +70,11 @@ class Stream:
         await self.send(json.dumps(content))
 
     async def receive(self) -> bytes | dict[str, Any] | None:
-        """Data, an object, or None at the end.
+        """Return the next data or control message, or None at the end of the stream.
 
         Raises:
-          StreamBrokenError: it broke, or the other side gave up.
-          ApiError: the node says what went wrong.
+          StreamBrokenError: The connection broke, or the node aborted the stream.
+          ApiError: The node reported an error.
         """
         from trio_websocket import ConnectionClosed
 
@@ -94,22 +92,22 @@ class Stream:
             content = None
         if not isinstance(content, dict):
             raise NodeAnswerError(
-                f"cannot understand what the node says of {self._what}",
-                why="it is no JSON object",
-                remedy="use the command of the node's release",
+                f"invalid message from the node on {self._what}",
+                why="the message is not a JSON object",
+                remedy="use a client of the same release as the node",
             )
         if isinstance(problem := content.get("error"), dict):
             if problem.get("code") == _PEER_LOST:
                 raise StreamCutError(
-                    f"lost {self._what}",
+                    f"lost the connection to {self._what}",
                     why=str(problem.get("detail") or ""),
-                    remedy="see whether the VM's node runs with `novacron nodes`",
+                    remedy="check that the VM's node is running with `novacron nodes`",
                 )
             raise _refusal(problem, self._what)
         return content
 
     async def keep_alive(self) -> None:
-        """Ping for as long as it is open, so that TCP notices a host that has lost power."""
+        """Send pings until the stream closes, so that TCP detects a host that lost power."""
         import trio
         from trio_websocket import ConnectionClosed
 
@@ -124,16 +122,16 @@ class Stream:
         said = (reason.reason if reason else None) or ""
         kind = StreamCutError if reason is None or reason.code in _CUT else StreamBrokenError
         return kind(
-            f"lost {self._what}",
+            f"lost the connection to {self._what}",
             why=said or "the node or a gateway closed the connection",
             remedy=""
             if said
-            else "see whether the node runs with `novacron status`, and try again",
+            else "check that the node is running with `novacron status`, and try again",
         )
 
 
 def _refusal(problem: dict[str, Any], what: str) -> ApiError:
-    detail = str(problem.get("detail") or problem.get("title") or f"the node gave up {what}")
+    detail = str(problem.get("detail") or problem.get("title") or f"the node aborted {what}")
     said, _, why = detail.partition(": ")
     return NodeRefusedError(
         str(problem.get("what") or said),
@@ -145,10 +143,10 @@ def _refusal(problem: dict[str, Any], what: str) -> ApiError:
 
 @asynccontextmanager
 async def open_stream(client: NodeClient, path: str, what: str) -> AsyncIterator[Stream]:
-    """The stream at ``/api/v1/<path>``; *what* it is, for error messages.
+    """Open the WebSocket at ``/api/v1/<path>``; *what* names it in error messages.
 
     Raises:
-      ApiError: the node cannot be reached, refuses it, or does not know such streams.
+      ApiError: The node is unreachable, or rejects or does not support the stream.
     """
     import trio
     from trio_websocket import ConnectionRejected, wrap_client_stream
@@ -174,8 +172,8 @@ async def open_stream(client: NodeClient, path: str, what: str) -> AsyncIterator
             if opening.cancelled_caught:
                 raise NodeUnreachableError(
                     f"cannot open {what}",
-                    why=f"the node at {client.address} did not answer within {OPENING:g} s",
-                    remedy="see whether it runs with `novacron status`",
+                    why=f"the node at {client.address} did not respond within {OPENING:g} s",
+                    remedy="check that the node is running with `novacron status`",
                 )
             try:
                 stream = Stream(connection, what)
@@ -184,7 +182,7 @@ async def open_stream(client: NodeClient, path: str, what: str) -> AsyncIterator
                 with trio.move_on_after(CLOSING):
                     await connection.aclose()
             finally:
-                # The library leaves it open where the node has closed first.
+                # trio-websocket leaves the transport open if the node closed first.
                 await trio.aclose_forcefully(transport)
                 nursery.cancel_scope.cancel()
     except* ConnectionRejected as group:
@@ -194,12 +192,7 @@ async def open_stream(client: NodeClient, path: str, what: str) -> AsyncIterator
 
 
 def run(work: Callable[..., Awaitable[T]], *arguments: Any) -> T:
-    """*work* on an event loop of its own. What its tasks raise comes out as the one error that a
-    command prints.
-
-    Raises:
-      NovaCronError, OSError, KeyboardInterrupt: whatever *work* met first.
-    """
+    """Run *work* in a new Trio event loop, unwrapping an exception group to one error."""
     import trio
 
     try:
@@ -209,7 +202,7 @@ def run(work: Callable[..., Awaitable[T]], *arguments: Any) -> T:
 
 
 def _first(group: BaseExceptionGroup[BaseException]) -> BaseException:
-    """An interruption before all else, then the first."""
+    """Return the first leaf exception of *group*, preferring a KeyboardInterrupt."""
     interruption = group.subgroup(KeyboardInterrupt)
     found: BaseException = interruption or group
     while isinstance(found, BaseExceptionGroup):

@@ -1,4 +1,4 @@
-"""Stops and starts ``novacron.service`` for commands that change what the node boots with."""
+"""Starts and stops ``novacron.service`` for commands that change the node's settings."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ TIMEOUT_SECONDS: Final = 600.0
 
 
 class ServiceError(BootError, UnavailableError):
-    """systemd did not stop or start the node."""
+    """systemd failed to start or stop the node."""
 
     code = "cli.service"
 
 
 def controls(root: Path) -> bool:
-    """Whether systemd runs the node on the data directory *root*, and this command may direct it."""
+    """Return whether systemd runs the node on *root* and this command may control it."""
     return (
         rights.is_acting()
         and installation.is_service_directory(root)
@@ -30,10 +30,13 @@ def controls(root: Path) -> bool:
 
 
 def systemctl(verb: Literal["start", "stop", "restart"]) -> None:
-    """Returns when the node has stopped or is READY. VMs keep running. Raises ServiceError."""
+    """Run ``systemctl`` on the node's service and wait until it is stopped or READY.
+
+    VMs keep running. Raises ServiceError.
+    """
     try:
         with rights.as_root():
-            # The caller may be no root, so nothing of their environment reaches this program.
+            # The caller may not be root, so their environment must not reach systemctl.
             done = subprocess.run(
                 ["systemctl", "--no-ask-password", verb, "novacron.service"],
                 env={"PATH": "/usr/bin:/bin"},

@@ -25,7 +25,7 @@ from novacron.errors import ApiError, UnavailableError
 
 Task = Mapping[str, Any]
 Start = Callable[[NodeClient], Any]
-"""Sends the request; its answer has the ``task``."""
+"""Sends a request whose response contains a ``task``."""
 
 FAILED = 1
 ENDED = frozenset({"done", "failed", "cancelled"})
@@ -33,22 +33,20 @@ SHORT_ID = 8
 _UNDONE = {"node.undrain": "stayed", "cluster.rebalance": "failed"}
 
 QUIET = 0.4
-"""Seconds without a bar: most tasks are done by then."""
+"""The delay before a progress bar appears; most tasks finish sooner."""
 HOLD = 5.0
-"""Seconds that the node may hold an answer back until there is news."""
 
 
 class TaskFailedError(ApiError, UnavailableError):
-    """A task ended without being done."""
+    """A task failed, was cancelled or finished only in part."""
 
     code = "cli.task_failed"
 
 
 class Work:
-    """The tasks of one command, and their progress bar. Use it in ``with``.
+    """A context manager that starts a command's tasks and shows their progress.
 
-    Raises:
-      ApiError: as :func:`novacron.cli.client.client_for`.
+    Raises ApiError as :func:`novacron.cli.client.client_for` does.
     """
 
     def __init__(self, args: argparse.Namespace) -> None:
@@ -62,7 +60,7 @@ class Work:
         return self.follower.client
 
     def end_of(self, task: Task) -> Task:
-        """*task* once it has ended, also over a restart of the node."""
+        """Wait until *task* ends, even across a node restart, and return its final state."""
         began = time.monotonic()
         while task["state"] not in ENDED:
             quiet = QUIET - (time.monotonic() - began)
@@ -78,7 +76,7 @@ class Work:
                 raise OutcomeUnknownError(
                     f"lost track of {title(task)}, which may still be running",
                     why=f"{error.what}: {error.why}",
-                    remedy=f"once the node is back, `novacron task watch {id}` shows how it ends",
+                    remedy=f"when the node is reachable again, run `novacron task watch {id}`",
                 ) from error
         self.advance.close()
         return task
@@ -86,11 +84,11 @@ class Work:
     def carry_out(
         self, starts: Sequence[Start], said: Callable[[Task], str], *, several: bool = False
     ) -> int:
-        """Start the tasks, follow them, and print a line for each that is done; returns the exit status.
+        """Start the tasks, wait for them, print each result, and return the exit status.
 
         Args:
-          said: Makes the line for a task that is done.
-          several: The command takes several names. One that is refused leaves the others alone, and
+          summarize: Formats the result line of a finished task.
+          several: The command takes several names: a rejected request does not stop the others, and
             ``--json`` prints a list.
         """
         tasks: list[Task] = []
@@ -143,26 +141,26 @@ class Work:
 
 
 def succeeded(task: Task) -> bool:
-    """Whether *task* is done, and left nothing undone."""
+    """Return whether *task* finished with no failed parts."""
     return task["state"] == "done" and not _left_undone(task)
 
 
 def _left_undone(task: Task) -> list[str]:
-    """The migrations that failed in an undrain or a rebalance, which are done all the same."""
+    """Return the failed migrations of an undrain or rebalance, which still counts as done."""
     member = _UNDONE.get(task["kind"])
     return list((task.get("result") or {}).get(member, ())) if member else []
 
 
 def with_notes(line: str, task: Task) -> str:
-    """*line* about an ended task, and what its result says of the trash or warns of."""
+    """Append a task result's warnings and notes on trashed disks to *line*."""
     result = task.get("result") or {}
     lines = [line]
     if removed := result.get("removed_disks"):
-        lines.append(f"disks that are no longer attached: {cell(', '.join(removed))}")
+        lines.append(f"detached disks: {cell(', '.join(removed))}")
     lines += [
         f"in the trash until {clock(entry['expires_at'])}: "
-        f"{cell(', '.join(entry['disks']) or 'UEFI variables')} as before the {entry['reason']}; "
-        f"`novacron trash restore {entry['id'][:SHORT_ID]}` brings that back"
+        f"{cell(', '.join(entry['disks']) or 'UEFI variables')} from before the {entry['reason']}; "
+        f"undo with `novacron trash restore {entry['id'][:SHORT_ID]}`"
         for entry in result.get("trash", ())
     ]
     if warning := result.get("warning"):
@@ -171,8 +169,7 @@ def with_notes(line: str, task: Task) -> str:
 
 
 def words(task: Task) -> str:
-    """What a task is doing, in a few words: ``vm.create web: copying, 120 MiB of 2.0 GiB, 85 MiB/s, 22 s
-    left``."""
+    """Format a task's progress: ``vm.create web: copying, 120 MiB of 2.0 GiB, 22 s left``."""
     progress = task["progress"]
     done, total, unit = progress["done"], progress["total"], progress["unit"]
     parts = [progress["text"] or task["state"]]
@@ -180,7 +177,7 @@ def words(task: Task) -> str:
         parts.append(f"{size(done)} of {size(total)}")
     elif total:
         parts.append(f"{done} of {total} {unit}".rstrip())
-    # A node of an earlier release says nothing of these.
+    # Earlier releases do not report these.
     if unit == "bytes" and progress.get("per_second"):
         parts.append(f"{size(progress['per_second'])}/s")
     if progress.get("seconds_left") is not None and done < total:
@@ -189,25 +186,22 @@ def words(task: Task) -> str:
 
 
 def title(task: Task) -> str:
-    """``vm.create web``."""
+    """Return a task's kind and subject, such as ``vm.create web``."""
     return cell(f"{task['kind']} {task['subject']}".strip())
 
 
 def still_running(task: Task) -> str:
     id = task["id"][:SHORT_ID]
-    return (
-        f"novacron: still running as task {id}; `novacron task watch {id}` shows it, "
-        f"`novacron task cancel {id}` ends it"
-    )
+    return f"novacron: still running as task {id}; follow it with `novacron task watch {id}`, or cancel it with `novacron task cancel {id}`"
 
 
 def failure(task: Task) -> TaskFailedError:
-    """Why *task* has not succeeded, as an error."""
+    """Return the error that explains why *task* did not succeed."""
     if undone := _left_undone(task):
         return TaskFailedError(
             f"{title(task)} is incomplete",
             why="\n".join(map(cell, undone)),
-            remedy="remove the cause, and run it again",
+            remedy="fix the cause, and run the command again",
         )
     error = task["error"] or {}
     fallback = "was cancelled" if task["state"] == "cancelled" else "failed"

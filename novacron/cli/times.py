@@ -1,4 +1,4 @@
-"""Times as people type and read them: in the time zone of this terminal."""
+"""Parses and formats times in the local time zone."""
 
 from __future__ import annotations
 
@@ -12,48 +12,49 @@ _MINUTE, _HOUR, _DAY = 60, 3600, 86400
 
 
 def clock(at: float | None, *, precise: bool = False) -> str | None:
-    """A time as this machine's clock shows it, to the minute; *precise* to the second."""
+    """Format a timestamp in local time, to the minute or, if *precise*, to the second."""
     if at is None:
         return None
     return time.strftime(f"%Y-%m-%d %H:%M{':%S' if precise else ''}", time.localtime(at))
 
 
 def ago(at: float, now: float | None = None) -> str:
-    """``3 minutes ago`` and ``in 12 days``; the clock's time once that says more."""
+    """Format a timestamp as ``3 minutes ago`` or ``in 12 days``; beyond 60 days as a date."""
     passed = (time.time() if now is None else now) - at
     size = abs(passed)
     if size > 60 * _DAY:
         return clock(at) or ""
     for unit, name in ((_DAY, "day"), (_HOUR, "hour"), (_MINUTE, "minute"), (1, "second")):
         if size >= 2 * unit:
-            # Rounded down: what happened 179 minutes ago did not happen 3 hours ago.
+            # Round down: 179 minutes is not yet 3 hours.
             text = f"{int(size // unit)} {name}s"
             return f"{text} ago" if passed > 0 else f"in {text}"
     return "now"
 
 
 def latest(at: float) -> str:
-    """:func:`ago` for the last time something was seen, which is never "now"."""
+    """Format when something was last seen, as a relative time that is never "now"."""
     return ago(at).replace("now", "a moment ago")
 
 
 def coming(text: str) -> float:
-    """Seconds since the epoch of a time that is still to come: ``18:00``, ``2026-12-24 18:00``, or ``2h`` for
-    so long from now; for argparse."""
+    """Parse a future time (``18:00``, ``2026-12-24 18:00``, ``2h``) into a Unix timestamp."""
     now = time.time()
     later = seconds(text.strip())
     found = now + later if later is not None else moment(text)
     if text.strip()[2:3] == ":" and found <= now:
-        # The next one. By the calendar: not every day has 24 hours.
+        # The next occurrence, by the calendar: not every day has 24 hours.
         found = (datetime.fromtimestamp(found) + timedelta(days=1)).timestamp()
     if found <= now:
-        raise argparse.ArgumentTypeError(f"{text!r} is over; write 18:00, 2h or 2026-12-24 18:00")
+        raise argparse.ArgumentTypeError(
+            f"{text!r} is in the past; use 18:00, 2h or 2026-12-24 18:00"
+        )
     return found
 
 
 def instant(text: object) -> float | None:
-    """Seconds since the epoch of a time with its zone, as nodes and logs write it; None of others."""
-    # The shape first: fromisoformat() takes "20261221" as well, which may be anything.
+    """Parse an ISO 8601 time with a zone into a Unix timestamp; return None for anything else."""
+    # Check the shape first: fromisoformat() also accepts "20261221", which may not be a date.
     if not isinstance(text, str) or text[4:5] != "-" or text[10:11] != "T":
         return None
     try:
@@ -64,8 +65,10 @@ def instant(text: object) -> float | None:
 
 
 def moment(text: str, zone: timezone | None = None) -> float:
-    """Seconds since the epoch of what was typed: ``2026-12-21 08:12``, ``08:12`` or ``yesterday``, in
-    *zone* or else in this machine's, or ``90s`` and ``2h`` for so long ago; for argparse."""
+    """Parse ``2026-12-21 08:12``, ``08:12``, ``yesterday`` or ``2h`` (ago) into a timestamp.
+
+    Times are in *zone*, by default the local time zone.
+    """
     typed = text.strip().lower().removesuffix(" ago")
     before = seconds(typed)
     if before is not None:
@@ -83,6 +86,6 @@ def moment(text: str, zone: timezone | None = None) -> float:
         found = datetime.fromisoformat(typed.upper())
     except ValueError:
         raise argparse.ArgumentTypeError(
-            f"{text!r} is no time: write 10m, 2h, 08:12, yesterday, 2026-01-31 or 2026-01-31 08:12"
+            f"invalid time {text!r}: use 10m, 2h, 08:12, yesterday, 2026-01-31 or 2026-01-31 08:12"
         ) from None
     return (found if found.tzinfo else found.replace(tzinfo=zone)).timestamp()

@@ -1,4 +1,4 @@
-"""``novacron trash``: what restores, rollbacks and fail-overs have displaced."""
+"""``novacron trash``: manage disks displaced by restores, rollbacks and fail-overs."""
 
 from __future__ import annotations
 
@@ -24,20 +24,18 @@ from novacron.cli.vm.arguments import name
 
 
 def register(subparsers: Subparsers) -> None:
-    """Add ``trash`` and its actions."""
     actions = add_group(
         subparsers,
         "trash",
-        "disks that a restore, rollback or fail-over displaced",
-        "What a restore, a rollback, a fail-over or the removal of a disk has displaced. An entry is\n"
-        "kept for orchestration.trash_retention, by default 7 days.",
-        [("novacron trash list", "what can be brought back, and until when")],
+        "List, restore and purge displaced disks",
+        "The trash holds disks displaced by a restore, rollback, fail-over or disk removal. Entries are\nkept for orchestration.trash_retention (default: 7 days).",
+        [("novacron trash list", "list the entries and their expiry")],
     )
     listing = add_node_action(
         actions,
         "list",
         list_entries,
-        "list the entries of the trash",
+        "List trash entries",
         "List the entries of all nodes, or of the one given with --node.",
         [("novacron trash list --vm web", "the entries of one VM")],
     )
@@ -45,22 +43,23 @@ def register(subparsers: Subparsers) -> None:
         actions,
         "restore",
         restore_entry,
-        "bring an entry back",
-        "Bring an entry back. A state replaces the VM's disks, which go to the trash in turn; a running\n"
-        "VM is restarted. A disk is attached again. An entry whose VM is gone becomes a new, stopped VM.",
+        "Restore a trash entry",
+        "Restore a trash entry. A saved state replaces the VM's disks, which move to the trash; a running\nVM is restarted. A single disk is reattached. An entry of a deleted VM becomes a new, stopped VM.",
         [("novacron trash restore 3f2a9c1e", "undo a restore of the wrong snapshot")],
     )
-    restore.add_argument("entry", metavar="ENTRY", help="its id, or the first characters of it")
-    restore.add_argument("--name", type=name, metavar="NAME", help="of the new VM, or of the disk")
+    restore.add_argument("entry", metavar="ENTRY", help="entry id or id prefix")
+    restore.add_argument(
+        "--name", type=name, metavar="NAME", help="name for the new VM or the disk"
+    )
     purge = add_node_action(
         actions,
         "purge",
         purge_entries,
-        "delete entries for good",
-        "Delete entries for good, and free their space.",
+        "Delete trash entries permanently",
+        "Delete trash entries permanently and free their space.",
         [("novacron trash purge --vm web", "all entries of one VM")],
     )
-    purge.add_argument("entries", nargs="*", metavar="ENTRY", help="their ids")
+    purge.add_argument("entries", nargs="*", metavar="ENTRY", help="entry ids")
     purge.add_argument("--all", action="store_true", help="every entry that `trash list` shows")
     for parser in (listing, purge):
         parser.add_argument("--vm", metavar="VM", help="the entries of the VM with this name or id")
@@ -85,7 +84,7 @@ def list_entries(args: argparse.Namespace) -> int:
         ]
         for one in answer["entries"]
     ]
-    heads = ("id", "vm", "node", "kind", "reason", "holds", "used", "displaced", "expires")
+    heads = ("id", "vm", "node", "kind", "reason", "contents", "used", "displaced", "expires")
     lines = [table(heads, rows) if rows else "no entries", *missing_notes(answer, "trash entries")]
     return print_answer(args, answer, "\n".join(lines))
 
@@ -106,13 +105,13 @@ def restore_entry(args: argparse.Namespace) -> int:
     def said(task: Task) -> str:
         result = task["result"]
         if "files" in result:
-            return f"back in the pool {cell(result['pool'])}: {cell(', '.join(result['files']))}"
+            return f"restored to pool {cell(result['pool'])}: {cell(', '.join(result['files']))}"
         vm = cell(result["name"])
         if "disk" in result:
-            return f"{vm} has the disk {cell(result['disk'])} again"
+            return f"reattached disk {cell(result['disk'])} to {vm}"
         if "removed_disks" in result:
-            return with_notes(f"{vm} has its earlier disks again", task)
-        return f"restored as the new VM {vm}; `novacron vm start {vm}` starts it"
+            return with_notes(f"restored the earlier disks of {vm}", task)
+        return f"restored as the new VM {vm}; start it with `novacron vm start {vm}`"
 
     path = f"trash/{part(args.entry)}/restore"
     body = {"name": args.name} if args.name else {}
@@ -123,7 +122,7 @@ def restore_entry(args: argparse.Namespace) -> int:
 def purge_entries(args: argparse.Namespace) -> int:
     if sum((bool(args.entries), args.vm is not None, args.all)) != 1:
         raise ArgumentError(
-            "cannot tell which entries to purge", remedy="give either their ids, or --vm, or --all"
+            "no clear selection of entries to purge", remedy="give one of: entry ids, --vm, --all"
         )
 
     def purge(entry: str) -> Start:

@@ -21,14 +21,14 @@ from novacron.cli.task_progress import Task, Work, failure
 BLOCK = 1024 * 1024
 _LONGEST_NAME = 63
 REFERENCE = r"[A-Za-z0-9._-]{1,128}(@[A-Za-z0-9._-]+)?"
-"""A reference to a machine or an image: a name, an id, the beginning of an id."""
+"""Matches a reference to a VM or image: a name, an id or an id prefix."""
 
 
 def open_file(text: str, doing: str) -> tuple[BufferedReader, int]:
-    """The file *text*, open for reading, and its size. *doing* completes "cannot".
+    """Open the file or block device *text* for reading, and return it with its size.
 
     Raises:
-      ArgumentError: it is no file that can be read.
+      ArgumentError: It is unreadable or empty. *action* completes "cannot" in the message.
     """
     path = Path(text).expanduser()
     why, remedy = "", "check the path"
@@ -36,11 +36,11 @@ def open_file(text: str, doing: str) -> tuple[BufferedReader, int]:
         with rights.reading(path):
             file = path.open("rb")
     except FileNotFoundError:
-        why = "there is no such file"
+        why = "no such file"
     except IsADirectoryError:
-        why, remedy = "it is a directory", "name the file itself"
+        why, remedy = "the path is a directory", "give the path of a file"
     except OSError as exc:
-        why, remedy = exc.strerror or str(exc), "make it readable for you"
+        why, remedy = exc.strerror or str(exc), "check the file's permissions"
     else:
         found = os.fstat(file.fileno())
         length = found.st_size
@@ -48,23 +48,23 @@ def open_file(text: str, doing: str) -> tuple[BufferedReader, int]:
             length = file.seek(0, os.SEEK_END)
             file.seek(0)
         elif not stat.S_ISREG(found.st_mode):
-            why, remedy = "it is neither a file nor a disk", "write it to a file first"
+            why, remedy = "not a regular file or block device", "write the data to a file first"
         if not why and length:
             return file, length
         file.close()
-        why = why or "it is empty"
+        why = why or "the file is empty"
     raise ArgumentError(f"cannot {doing} {text}", why=why, remedy=remedy)
 
 
 def upload(work: Work, path: str, query: Mapping[str, object], text: str) -> Task:
-    """Send the file *text* to *path*; returns the task that the node goes on with.
+    """Upload the file *text* to the API path *path*, and return the task that processes it.
 
     Args:
-      query: Parameters; empty ones are left out.
+      query: Query parameters; empty ones are omitted.
 
     Raises:
-      ArgumentError: the file cannot be read.
-      ApiError: the node refuses it.
+      ArgumentError: The file is unreadable.
+      ApiError: The node rejects the upload.
     """
     file, length = open_file(text, "send")
     with file:
@@ -76,19 +76,18 @@ def upload(work: Work, path: str, query: Mapping[str, object], text: str) -> Tas
 
 
 def upload_image(work: Work, query: Mapping[str, object], text: str) -> Task:
-    """As :func:`upload`; the node calls the file by its name when it refuses it."""
+    """Upload an image file, passing its name along for the node's error messages."""
     return upload(
         work, "images/upload", {**query, "file": locales.escaped(Path(text).name)[:255]}, text
     )
 
 
 def image_for(work: Work, text: str, kind: str) -> str:
-    """The image that *text* means: one that the node has, or a file, which is sent unless the node
-    has its content already.
+    """Resolve an image name or local file to an image, uploading the file if it is new.
 
     Raises:
-      ArgumentError: there is no such file, and *text* is no image's name either.
-      ApiError: the node refuses it.
+      ArgumentError: *text* is neither a file nor a valid image name.
+      ApiError: The node rejects the upload.
     """
     from novacron.vm.storage.images import FILE_ENDINGS, name_of
 
@@ -102,7 +101,7 @@ def image_for(work: Work, text: str, kind: str) -> str:
     for image in work.client.get(f"images?sha256={digest}")["images"]:
         if image["kind"] == kind:
             return str(image["id"])
-    # Kernels are all called vmlinuz.
+    # Add the digest, since file names such as vmlinuz are not unique.
     name = f"{name_of(text)[: _LONGEST_NAME - 9].rstrip('-.')}-{digest[:8]}"
     query = {"name": name, "kind": kind, "sha256": digest}
     task = work.end_of(upload_image(work, query, text))
@@ -119,26 +118,26 @@ def _read(file: BufferedReader, count: int, name: str) -> bytes:
 
 
 def _blocks(file: BufferedReader, length: int, name: str, advance: Advance) -> Iterator[bytes]:
-    """The content of *file*, with a progress bar."""
+    """Yield the blocks of *file* while updating the progress bar."""
     began, sent = time.monotonic(), 0
     while block := _read(file, min(BLOCK, length - sent), name):
-        # Before the last block: without it the node discards the upload.
+        # Check before sending the last block, without which the node discards the upload.
         if sent + len(block) == length and _read(file, 1, name):
             raise ArgumentError(
                 f"cannot send {name}",
-                why="it became longer meanwhile",
-                remedy="try again once nothing writes to it",
+                why="the file grew during the upload",
+                remedy="retry when nothing is writing to the file",
             )
         yield block
         sent += len(block)
         speed = sent / max(0.001, time.monotonic() - began)
         advance.show(
-            f"sending {name}: {size(sent)} of {size(length)}, {size(speed)}/s", sent, length
+            f"uploading {name}: {size(sent)} of {size(length)}, {size(speed)}/s", sent, length
         )
     if sent < length:
         raise ArgumentError(
             f"cannot send {name}",
-            why="it became shorter meanwhile",
-            remedy="try again once nothing writes to it",
+            why="the file shrank during the upload",
+            remedy="retry when nothing is writing to the file",
         )
-    advance.show(f"the node checks {name}", sent, length)
+    advance.show(f"verifying {name}", sent, length)

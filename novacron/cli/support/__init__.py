@@ -1,4 +1,4 @@
-"""``novacron support bundle``: what somebody needs to help with a node, in one file."""
+"""``novacron support bundle``: collect a node's diagnostics in one archive."""
 
 from __future__ import annotations
 
@@ -15,27 +15,24 @@ from novacron.text import readable
 
 
 def register(subparsers: Subparsers) -> None:
-    """Add ``support`` and its action."""
     examples = [("novacron support bundle", "writes novacron-support-TIME.tar.gz here")]
     actions = add_group(
         subparsers,
         "support",
-        "gather what somebody needs to help",
-        "Gather what somebody needs to help with a node. Nothing is sent anywhere.",
+        "Collect diagnostics for support",
+        "Collect a node's diagnostics for support. Nothing is sent anywhere.",
         examples,
     )
     parser = add_node_action(
         actions,
         "bundle",
         make_bundle,
-        "reports, logs, configuration and versions in one file",
-        "Write boot reports, logs, the configuration, versions and what the node says of itself into one\n"
-        "archive, also while the node is down. Keys, tokens, passwords and what guests show stay out; names\n"
-        "and addresses do not. With --address or a context it holds the node's answers, and no files.",
+        "Write a support bundle",
+        "Write boot reports, logs, the configuration, versions and the node's status to one archive, even\nif the node is down. Keys, tokens, passwords and guest output are excluded; names and addresses\nare not. With --address or a context, the bundle has only API responses and no files.",
         examples,
         {
-            "0": "it is written, also if parts are missing",
-            "1": "nothing of a node was found, it went away midway, or the file cannot be written",
+            "0": "the bundle was written, possibly with parts missing",
+            "1": "no node data was found, the node became unreachable, or the file is not writable",
         },
     )
     parser.add_argument(
@@ -44,7 +41,7 @@ def register(subparsers: Subparsers) -> None:
         type=Path,
         default=Path(),
         metavar="FILE",
-        help="a new file, or the directory for it",
+        help="output file or directory",
     )
     add_shared_options(actions, passed_on=False)
 
@@ -65,6 +62,6 @@ def make_bundle(args: argparse.Namespace) -> int:
         return status
     print(f"{cell(path)}: {len(bundle.files)} files, {readable(size_bytes)}")
     for part, why in bundle.missing.items():
-        print(f"  without {cell(part)}: {cell(why)}")
-    print("Secrets are taken out; names and addresses are not. Look into it before you pass it on.")
+        print(f"  missing {cell(part)}: {cell(why)}")
+    print("Secrets are redacted; names and addresses are not. Review the bundle before sharing it.")
     return status

@@ -1,4 +1,4 @@
-"""Gathers a support bundle. Parts are listed, so that nothing gets in by lying in a directory."""
+"""Collects a support bundle from an explicit list, so that stray files are never included."""
 
 from __future__ import annotations
 
@@ -58,30 +58,30 @@ FILES = {
     "vm/launcher.log": MIB,
     "vm/run/*/qemu.log": MIB // 16,
 }
-"""Below the data directory, and the bytes that are taken from the end of each."""
+"""Patterns under the data directory, and how many bytes to take from the end of each file."""
 
 
 class BundleError(ApiError, InvalidError):
-    """No support bundle can be made."""
+    """The support bundle cannot be created."""
 
     code = "cli.bundle"
 
 
 class Bundle:
-    """Files without secrets, and why others are missing."""
+    """The redacted files of a support bundle, and the reasons for missing parts."""
 
     def __init__(self) -> None:
         self.files: dict[str, str] = {}
         self.missing: dict[str, str] = {}
         self.cut_short = False
-        """Whether the node went away after it had begun to answer."""
+        """Whether the node became unreachable partway through."""
 
     def add(self, name: str, content: Any) -> None:
         self.files[name] = json.dumps(scrub(content), indent=2) + "\n"
 
     def add_file(self, name: str, path: Path, most: int) -> None:
         try:
-            # A link could lead to a secret of the node's.
+            # A symbolic link could point to one of the node's secrets.
             with open(os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK), "rb") as file:
                 start = file.seek(max(0, file.seek(0, os.SEEK_END) - most))
                 text = file.read(most).decode(errors="replace")
@@ -89,14 +89,16 @@ class Bundle:
             self.lacks(name, exc)
             return
         if start:
-            # Half a line may begin with half a secret, which nothing would recognise.
+            # A partial line may start mid-secret, which redaction would not recognize.
             text = text.partition("\n")[2]
-            self.missing[f"the beginning of {name}"] = f"the last {readable(most)} are taken"
+            self.missing[f"the beginning of {name}"] = (
+                f"only the last {readable(most)} are included"
+            )
         self.files[name] = scrub_file(text) if name.endswith(".json") else scrub_lines(text)
 
     def lacks(self, part: str, error: NovaCronError | OSError) -> None:
         if isinstance(error, ConfigInvalidError):
-            # Places alone: the messages quote the file.
+            # Locations only: the messages quote the file's contents.
             places = (f"{one.source} {one.key}".strip() for one in error.problems)
             why = f"{error.what}, at {'; '.join(places)}"
         else:
@@ -107,7 +109,7 @@ class Bundle:
         return {"files": sorted(self.files), "missing": self.missing}
 
     def write(self, path: Path, folder: str) -> None:
-        """As a new archive that its owner alone may read. Raises BundleError."""
+        """Write the bundle as a new archive with mode 0600. Raises BundleError."""
         files = {"manifest.json": json.dumps(self.manifest(), indent=2), **self.files}
         made = False
         try:
@@ -125,23 +127,23 @@ class Bundle:
             raise BundleError(
                 f"cannot write the bundle to {path}",
                 why=exc.strerror or str(exc),
-                remedy="name another file with --output",
+                remedy="choose another file with --output",
             ) from exc
 
 
 def gather(args: argparse.Namespace) -> Bundle:
-    """All that can be had of the node that *args* mean. Raises BundleError: that is nothing."""
+    """Collect all available diagnostics of a node. Raises BundleError if there are none."""
     bundle = Bundle()
     _ask(bundle, args)
     if args.address or chosen(args) != LOCAL:
-        bundle.missing["logs"] = "they are on the node's host: run this there"
+        bundle.missing["logs"] = "logs are on the node's host; run this command there"
     else:
         _read(bundle, args)
     if not bundle.files:
         raise BundleError(
-            "found nothing of a node",
+            "no node data found",
             why="\n".join(dict.fromkeys(bundle.missing.values())),
-            remedy="run this with sudo, and name its directory with --data-dir",
+            remedy="run this with sudo, and give the data directory with --data-dir",
         )
     bundle.add(
         "versions.json",
@@ -160,7 +162,7 @@ def _ask(bundle: Bundle, args: argparse.Namespace) -> None:
         client = client_for(args)
         client.get("whoami")
     except NovaCronError as exc:
-        bundle.lacks("the node's answers", exc)
+        bundle.lacks("the node's API responses", exc)
         return
     for path in ASKED:
         name = f"node/{path.partition('?')[0].replace('/', '-')}.json"
@@ -193,7 +195,7 @@ def _read(bundle: Bundle, args: argparse.Namespace) -> None:
         bundle.lacks("logs and reports", exc)
         return
     if "log/novacron.log" not in bundle.files:
-        bundle.missing.setdefault("log/novacron.log", "there is none; see journalctl -u novacron")
+        bundle.missing.setdefault("log/novacron.log", "not found; see journalctl -u novacron")
     try:
         bundle.add("configuration.json", load_beside_node(args).redacted())
     except NovaCronError as exc:

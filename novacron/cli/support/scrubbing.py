@@ -1,4 +1,4 @@
-"""Taking secrets out by their form. The node masks those it knows; other programs' logs do not."""
+"""Redacts secrets by pattern, since other programs' logs are not masked like the node's."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from novacron.log.redaction import MASK, mask
 _WORDS = "password|passwd|passphrase|secret|token|pin-value|api[_-]?key|authorization|cookie"
 _MEMBER = re.compile(rf"(?:{_WORDS}|user_data|webhooks?|webhook_url|headers)$", re.IGNORECASE)
 _REFERENCES = ("file:", "env:", "credential:")
-"""These say where a secret is, which is often what is wrong."""
+"""References locate a secret without revealing it, and are often the cause of a problem."""
 _KEY = re.compile(
     r"-----BEGIN [A-Z ]*PRIVATE KEY-----(?:[A-Za-z0-9+/=\s]|\\+[nr])*(?:-----END [A-Z ]*-----)?"
 )
-"""On lines of its own, or with its line breaks escaped."""
+"""Matches a PEM private key with real or escaped line breaks."""
 _FORMS = tuple(
     re.compile(form, re.IGNORECASE)
     for form in (
@@ -25,11 +25,11 @@ _FORMS = tuple(
         rf"""((?:{_WORDS})(?:=|["']: ?)|password: )(?:"[^"]*"|'[^']*'|\S+)""",
     )
 )
-"""Each keeps its group, and loses the rest."""
+"""Group 1 of each pattern is kept; the rest of the match is masked."""
 
 
 def scrub(value: Any) -> Any:
-    """A value of JSON, without what looks like a secret or stands under the name of one."""
+    """Redact secrets from a JSON value, by pattern and by field name."""
     if isinstance(value, dict):
         return {name: MASK if _is_secret(name, one) else scrub(one) for name, one in value.items()}
     if isinstance(value, list | tuple):
@@ -43,7 +43,7 @@ def scrub(value: Any) -> Any:
 
 
 def scrub_file(text: str) -> str:
-    """The same of a document or a log; what was JSON still is."""
+    """Redact secrets from a JSON document or log; valid JSON stays valid."""
     try:
         return json.dumps(scrub(json.loads(text)), indent=2) + "\n"
     except (ValueError, RecursionError):

@@ -1,4 +1,4 @@
-"""``novacron vm``: virtual machines."""
+"""``novacron vm``: manage VMs."""
 
 from __future__ import annotations
 
@@ -19,19 +19,16 @@ from novacron.cli.vm import (
 
 
 def register(subparsers: Subparsers) -> None:
-    """Add ``vm`` and its actions."""
     actions = add_group(
         subparsers,
         "vm",
-        "virtual machines: create, list, reach, change them",
-        "Create virtual machines on the node of this host, look at those of all nodes, reach and change\n"
-        "them. Without an action it lists. A NAME may also be a machine's id, or its first four or more\n"
-        "characters, and NAME@NODE where several nodes have one of that name.",
+        "Create and manage VMs",
+        "Create, list, access and change VMs across the cluster. The default action is `list`. NAME may\nalso be a VM's id, an id prefix of at least four characters, or NAME@NODE if several nodes have\na VM of that name.",
         [
-            ("novacron vm create web --image debian-12 --publish 8080:80", "create and start one"),
-            ("novacron vm", "what there is"),
-            ("novacron vm console web", "its serial console; Ctrl-] leaves"),
-            ("novacron vm stop web && novacron vm delete web", "be rid of it"),
+            ("novacron vm create web --image debian-12 --publish 8080:80", "create and start a VM"),
+            ("novacron vm", "list VMs"),
+            ("novacron vm console web", "open the serial console; Ctrl-] detaches"),
+            ("novacron vm stop web && novacron vm delete web", "stop and delete a VM"),
         ],
     )
     for module in (

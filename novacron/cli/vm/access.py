@@ -32,7 +32,7 @@ _KNOWN_HOSTS = "~/.ssh/known_hosts_novacron"
 _LOG = 1024 * 1024
 _MOMENT = 0.5
 _NOT_RUN = 125
-"""Exit status of ``exec`` where there is none of the command's; Docker's."""
+"""The exit status of ``exec`` when the command's own is unknown, as in Docker."""
 
 
 def register(actions: Subparsers) -> None:
@@ -40,61 +40,54 @@ def register(actions: Subparsers) -> None:
         actions,
         "console",
         open_console,
-        "the serial console of a virtual machine",
-        "Open the serial console of a virtual machine in this terminal. Ctrl-] leaves it; the machine\n"
-        "runs on. Several people see the same console. Enter brings up a prompt. When the node restarts, it\n"
-        "is opened again.",
+        "Attach to a VM's serial console",
+        "Attach this terminal to a VM's serial console. Ctrl-] detaches; the VM keeps running. Several\nusers can share the console. Press Enter for a prompt. The console reconnects after a node restart.",
         [
             ("novacron vm console web", "log in without a network"),
-            ("novacron vm console web --log", "what it has shown, and no more"),
+            ("novacron vm console web --log", "print the console log"),
         ],
     )
-    console.add_argument("name", metavar="NAME", help="the machine")
-    console.add_argument(
-        "--log", action="store_true", help="print what the console has shown, and leave"
-    )
+    console.add_argument("name", metavar="NAME", help="VM name")
+    console.add_argument("--log", action="store_true", help="print the console log and exit")
 
     screen = add_node_action(
         actions,
         "screen",
         open_screen,
-        "the screen of a virtual machine, for a VNC viewer",
-        "Open a port on this machine that shows the screen of a virtual machine to a VNC viewer, until\n"
-        "Ctrl-C. Whoever can log in to this machine can connect to it.",
+        "Forward a VM's screen to a local VNC port",
+        "Serve a VM's screen to VNC viewers on a local port until Ctrl-C. Any user of this host can\nconnect to that port.",
         [("novacron vm screen box", "then: vncviewer 127.0.0.1:5900")],
     )
-    screen.add_argument("name", metavar="NAME", help="the machine")
+    screen.add_argument("name", metavar="NAME", help="VM name")
     screen.add_argument(
         "--port",
         type=_port,
         metavar="PORT",
-        help="port to open (default: the first free from 5900)",
+        help="local port (default: the first free port from 5900)",
     )
 
     ssh = add_node_action(
         actions,
         "ssh",
         run_ssh,
-        "log in to a virtual machine by ssh",
-        "Run this machine's ssh with a connection through the node: the guest needs no published port,\n"
-        "and no address that this machine can reach. What follows NAME is for ssh. Host keys are kept\n"
-        f"for each machine in {_KNOWN_HOSTS}, so that a new machine may have an old name.",
+        "Log in to a VM with SSH",
+        f"Run the local ssh through the node, so the guest needs no published port or reachable address.\nArguments after NAME are passed to ssh. Host keys are stored by VM id in\n{_KNOWN_HOSTS}, so a new VM can reuse an old name.",
         [
             ("novacron vm ssh web", "a shell"),
             ("novacron vm ssh web --user root uname -a", "one command"),
             ("novacron vm ssh web -L 5432:localhost:5432 -N", "a tunnel"),
         ],
-        {"0": "that of ssh: the command's own, or 255 when there is no connection"},
+        {"0": "as ssh: the command's exit status, or 255 if the connection fails"},
     )
     ssh.add_argument(
         "-l",
         "--user",
         metavar="USER",
-        help="who to log in as (default: whom the image is made for)",
+        help="login name (default: the image's default user)",
     )
-    ssh.add_argument("name", metavar="[USER@]NAME", help="the machine")
+    ssh.add_argument("name", metavar="[USER@]NAME", help="VM name")
     ssh.add_argument(
-        "arguments", nargs=argparse.REMAINDER, metavar="ARGUMENT", help="options and command of ssh"
+        "arguments", nargs=argparse.REMAINDER, metavar="ARGUMENT", help="ssh options and command"
     )
     ssh.set_defaults(parser=ssh)
 
@@ -102,32 +95,36 @@ def register(actions: Subparsers) -> None:
         actions,
         "port",
         connect_port,
-        "connect to a port of a virtual machine",
-        "Connect standard input and output to a TCP port of a guest. Programs that take a proxy\n"
-        "command reach the guest so. It fails unless the guest ends the connection, with no input left.",
+        "Connect stdin and stdout to a guest's TCP port",
+        "Connect standard input and output to a guest's TCP port, for use as a proxy command. Succeeds\nonly if the guest closes the connection with no input left unsent.",
         [
-            ("printf 'GET / HTTP/1.0\\r\\n\\r\\n' | novacron vm port web 80", "ask its web server"),
-            ("rsync -e 'novacron vm ssh' FILE web:", "files by rsync"),
+            (
+                "printf 'GET / HTTP/1.0\\r\\n\\r\\n' | novacron vm port web 80",
+                "query its web server",
+            ),
+            ("rsync -e 'novacron vm ssh' FILE web:", "copy files with rsync"),
         ],
     )
-    port.add_argument("name", metavar="NAME", help="the machine")
+    port.add_argument("name", metavar="NAME", help="VM name")
     port.add_argument("port", type=_port, metavar="PORT", help="the guest's port")
 
     execute = add_node_action(
         actions,
         "exec",
         run_command,
-        "run a command in a virtual machine",
-        "Run a command in a virtual machine as root, without a network: its guest agent does it.\n"
-        "Standard input is passed on when it is no terminal. For a shell: `novacron vm ssh`.",
+        "Run a command in a VM",
+        "Run a command in a VM as root through the guest agent; no network is needed. Standard input is\nforwarded unless it is a terminal. For a shell, use `novacron vm ssh`.",
         [
-            ("novacron vm exec web -- systemctl status nginx", "its output and its exit status"),
+            (
+                "novacron vm exec web -- systemctl status nginx",
+                "returns its output and exit status",
+            ),
             ("novacron vm exec web -- sh -c 'df -h | tail -n +2'", "with a shell"),
         ],
         {
-            "0": "that of the command, or:",
+            "0": "the command's own exit status, or:",
             "1": "",
-            str(_NOT_RUN): "it was not run, or its end is unknown; standard error says why",
+            str(_NOT_RUN): "the command did not run, or its result is unknown; see standard error",
         },
     )
     execute.add_argument(
@@ -136,12 +133,12 @@ def register(actions: Subparsers) -> None:
         type=duration,
         default=60.0,
         metavar="TIME",
-        help="how long it may take: 90s, 10m (default: 60s)",
+        help="command timeout: 90s, 10m (default: 60s)",
     )
     execute.add_argument(
-        "-n", "--no-input", action="store_true", help="pass nothing on, for loops that read a list"
+        "-n", "--no-input", action="store_true", help="do not forward standard input, e.g. in loops"
     )
-    execute.add_argument("name", metavar="NAME", help="the machine")
+    execute.add_argument("name", metavar="NAME", help="VM name")
     execute.add_argument(
         "arguments",
         nargs=argparse.REMAINDER,
@@ -153,7 +150,7 @@ def register(actions: Subparsers) -> None:
 
 def _port(text: str) -> int:
     if not text.isdecimal() or not 1 <= int(text) <= 65535:
-        raise argparse.ArgumentTypeError(f"{text!r} is no port; they go from 1 to 65535")
+        raise argparse.ArgumentTypeError(f"invalid port {text!r}: expected 1 to 65535")
     return int(text)
 
 
@@ -185,30 +182,32 @@ def open_console(args: argparse.Namespace) -> int:
         except NodeLacksError:
             return {"state": "deleted"}
 
-    # A script cannot know which of its input arrived before a cut, nor what output it missed.
+    # A script cannot know what input or output a disconnect lost, so it does not reconnect.
     while (status := follower.reopening(session, math.inf if person else 0)) is None:
-        # QEMU has ended. The node knows why a moment later.
+        # QEMU has exited; give the node a moment to learn why.
         time.sleep(_MOMENT)
         now = state()
         runs = now["state"] in ("running", "paused", "unresponsive")
         migrated = runs and now.get("node") != vm.get("node")
         if runs and person:
-            # Unless it migrated, this is another boot: all of its output is new.
+            # Unless the VM migrated, it has rebooted, and all its output is new.
             vm, seen = now, seen if migrated else Transcript()
             continue
         if migrated or now["state"] == "unknown":
             raise StreamBrokenError(
                 f"lost the console of {name}",
-                why="the VM has migrated" if runs else "the VM's node does not answer",
+                why="the VM has migrated" if runs else "the VM's node is not responding",
                 remedy=f"`novacron vm console {name} --log` shows its last output",
             )
-        print(f"novacron: the console of {name} was closed; it may have stopped", file=sys.stderr)
+        print(
+            f"novacron: the console of {name} was closed; the VM may have stopped", file=sys.stderr
+        )
         return 0
     return status
 
 
 def _print_log(text: str) -> None:
-    """As it is into a pipe; to a terminal without what would steer it."""
+    """Print a console log: unchanged to a pipe, without escape sequences to a terminal."""
     if sys.stdout.isatty():
         import re
 
@@ -226,9 +225,8 @@ def open_screen(args: argparse.Namespace) -> int:
     if vm["display"] == "none":
         raise ArgumentError(
             f"cannot show the screen of {name}",
-            why="it has none",
-            remedy=f"give it one with `novacron vm edit {name} --display vnc` and restart it; "
-            f"`novacron vm console {name}` needs none",
+            why="the VM has no display",
+            remedy=f"add one with `novacron vm edit {name} --display vnc` and restart the VM, or use `novacron vm console {name}`",
         )
 
     async def serve() -> None:
@@ -238,9 +236,9 @@ def open_screen(args: argparse.Namespace) -> int:
             listeners = await open_listeners(args.port)
         except OSError as exc:
             raise ArgumentError(
-                f"cannot open port {args.port or '5900 to 5999'} on this machine",
+                f"cannot listen on local port {args.port or '5900 to 5999'}",
                 why=exc.strerror or str(exc),
-                remedy="name a free one with --port",
+                remedy="choose a free port with --port",
             ) from exc
         port = listeners[0].socket.getsockname()[1]
         if args.json:
@@ -248,7 +246,7 @@ def open_screen(args: argparse.Namespace) -> int:
         else:
             print(
                 f"the screen of {name} is at 127.0.0.1:{port}, for example: vncviewer 127.0.0.1:{port}\n"
-                "Ctrl-C closes it",
+                "press Ctrl-C to stop",
                 flush=True,
             )
         await serve_screen(
@@ -265,13 +263,16 @@ def connect_port(args: argparse.Namespace) -> int:
     check_output_is_open()
     path, what = f"vms/{part(args.name)}/port/{args.port}", f"port {args.port} of {cell(args.name)}"
     follower = Follower(args, _say)
-    # A TCP connection cannot be resumed: only its opening is waited for.
+    # A TCP connection cannot be resumed, so only opening it is retried.
     follower.reopening(lambda: run(relay_standard, follower.client, path, what), 0)
     return 0
 
 
 def _user_and_vm(client: NodeClient, given: str) -> tuple[str, Any]:
-    """Reads [USER@]NAME[@NODE]. With one @ it is USER@NAME, unless there is no VM but a node of that name."""
+    """Resolve [USER@]NAME[@NODE] to a user and a VM.
+
+    With one @ it means USER@NAME, unless no VM has that name and a node does.
+    """
     first, at, rest = given.partition("@")
     user, name = (first, rest) if at else ("", first)
     try:
@@ -287,14 +288,14 @@ def run_ssh(args: argparse.Namespace) -> int:
     if shutil.which("ssh") is None:
         raise ArgumentError(
             "cannot run ssh",
-            why="it is not installed",
-            remedy="install it, on Debian and Ubuntu with: apt install openssh-client",
+            why="ssh is not installed",
+            remedy="install an SSH client; on Debian and Ubuntu: apt install openssh-client",
         )
     user, vm = _user_and_vm(client_for(args), args.name)
     proxy = [sys.executable, "-m", "novacron", "vm", "port", vm["id"], "22", *node_arguments(args)]
     options = {
         "ProxyCommand": shlex.join(proxy).replace("%", "%%"),
-        # By the machine's id: one that is made anew has other keys, and may have the same name.
+        # By id: a recreated VM has new host keys, but may have the same name.
         "HostKeyAlias": f"novacron-{vm['id']}",
         "UserKnownHostsFile": _KNOWN_HOSTS,
         "StrictHostKeyChecking": "accept-new",
@@ -311,8 +312,11 @@ _SSH_KEYS = ("id_ed25519", "id_ecdsa", "id_rsa", "id_ed25519_sk", "id_ecdsa_sk")
 
 
 def _identities_behind_sudo() -> list[str]:
-    """Options that offer the keys of the person behind sudo, since `sudo novacron vm create --ssh-key
-    ~/.ssh/…` installed one of those. Naming any key turns ssh's defaults off, so root's follow."""
+    """Return ssh ``-i`` options for the keys of the user who ran sudo.
+
+    `sudo novacron vm create --ssh-key ~/.ssh/…` installed one of those. Naming any key disables
+    ssh's defaults, so root's keys follow.
+    """
     person = os.environ.get("SUDO_USER")
     if not person or rights.caller_uid() != 0:
         return []
@@ -323,7 +327,7 @@ def _identities_behind_sudo() -> list[str]:
 
 
 _LOGINS = ("debian", "ubuntu", "fedora", "rocky", "arch", "alpine", "opensuse", "freebsd")
-"""Distributions whose images have a user of the distribution's name."""
+"""Distributions whose images have a default user named after the distribution."""
 _OTHER_LOGINS = {
     "almalinux": "almalinux",
     "alma": "almalinux",
@@ -333,7 +337,7 @@ _OTHER_LOGINS = {
 
 
 def login_of(vm: Mapping[str, Any]) -> str:
-    """Whom cloud-init gives the keys to, by the name of the image: each distribution has its own."""
+    """Guess the user that cloud-init gives the SSH keys to, from the VM's image name."""
     image = str(vm.get("image") or "").lower()
     for name, user in (*_OTHER_LOGINS.items(), *((one, one) for one in _LOGINS)):
         if name in image:
@@ -342,10 +346,10 @@ def login_of(vm: Mapping[str, Any]) -> str:
 
 
 def _rest(args: argparse.Namespace, *, short: bool) -> list[str]:
-    """Parse our own options after the machine's name, and return the other words.
+    """Parse novacron's own options after the VM name, and return the remaining arguments.
 
     Args:
-      short: Also those of one letter; ssh has its own.
+      short: Also parse single-letter options; ssh has its own.
     """
     parser = argparse.ArgumentParser(prog=args.parser.prog, add_help=False)
     for action in args.parser._actions:
@@ -366,7 +370,7 @@ def _rest(args: argparse.Namespace, *, short: bool) -> list[str]:
 
 
 def node_arguments(args: argparse.Namespace) -> list[str]:
-    """The options that make another command ask the same node as the same caller."""
+    """Return the options that make a child command connect to the same node as the same user."""
     found: list[str] = []
     for option in ("address", "token_file", "ca_file", "data_dir"):
         if value := getattr(args, option):
@@ -391,8 +395,8 @@ def run_command(args: argparse.Namespace) -> int:
         if not command:
             raise ArgumentError(
                 f"cannot run a command in {args.name}",
-                why="none is given",
-                remedy=f"write it behind the name: novacron vm exec {args.name} -- uname -a",
+                why="no command was given",
+                remedy=f"put the command after the VM name: novacron vm exec {args.name} -- uname -a",
             )
         try:
             body["command"] = [locales.typed_text(word) for word in command]
@@ -411,7 +415,7 @@ def run_command(args: argparse.Namespace) -> int:
         too_large = error.key == "api.max_request_bytes" and body.get("input")
         print_error(_input_too_large(args.name, error) if too_large else error)
         return _NOT_RUN
-    # A reader that leaves (`| head`) must not hide the command's errors and status.
+    # A reader that exits early (`| head`) must not hide the command's errors and status.
     try:
         if args.json:
             print(as_json(answer))
@@ -435,7 +439,7 @@ def run_command(args: argparse.Namespace) -> int:
 def _input_too_large(name: str, refusal: NovaCronError) -> ArgumentError:
     return ArgumentError(
         "standard input is too large",
-        why=f"it is sent in one request, where base64 makes it a third larger, and {refusal.why}",
+        why=f"the input is sent in one request, base64 adds a third to its size, and {refusal.why}",
         remedy=f"use `novacron vm ssh {name}`, or raise the node's limit",
         key=refusal.key,
     )
@@ -446,7 +450,7 @@ def _text() -> str:
         return sys.stdin.buffer.read().decode()
     except UnicodeDecodeError as exc:
         raise ArgumentError(
-            "cannot pass standard input on",
-            why="it is no text in UTF-8",
-            remedy="leave --json out",
+            "cannot forward standard input",
+            why="the input is not valid UTF-8",
+            remedy="omit --json",
         ) from exc

@@ -1,4 +1,4 @@
-"""``novacron vm export`` and ``import``: a whole machine as one file."""
+"""``novacron vm export`` and ``import``: a VM and its disks as one archive."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from novacron.cli.vm.arguments import name
 from novacron.standard_streams import give_up_output
 
 _MOST_RESTARTS = 3
-"""Times that an export to a file begins again after a cut."""
+"""How often an export to a file restarts after a disconnect."""
 
 
 def register(actions: Subparsers) -> None:
@@ -32,27 +32,26 @@ def register(actions: Subparsers) -> None:
         actions,
         "export",
         export_vm,
-        "write a virtual machine to a file",
-        "Write a virtual machine to a file, with its disks: a backup, or to take it to another node.\n"
-        "The file has its name once it is whole.",
-        [("novacron vm export web web.tar", "`novacron vm import web.tar` makes it again")],
+        "Export a VM to a file",
+        "Export a VM and its disks to a file, as a backup or to copy it to another node. The file gets\nits final name only when it is complete.",
+        [("novacron vm export web web.tar", "restore it with `novacron vm import web.tar`")],
     )
-    export.add_argument("name", metavar="NAME", help="the machine")
-    export.add_argument("file", metavar="FILE", help="file of this machine; - for standard output")
-    export.add_argument("--overwrite", action="store_true", help="replace the file if it is there")
+    export.add_argument("name", metavar="NAME", help="VM name")
+    export.add_argument("file", metavar="FILE", help="local file; - for standard output")
+    export.add_argument("--overwrite", action="store_true", help="replace an existing file")
     add_quiet_option(export)
 
     bring = add_node_action(
         actions,
         "import",
         import_vm,
-        "make a virtual machine from an exported file",
-        "Make a virtual machine from a file that `novacron vm export` wrote. It is left stopped.",
+        "Import a VM from an exported file",
+        "Create a stopped VM from a file written by `novacron vm export`.",
         [("novacron vm import web.tar --name web-2", "under another name")],
     )
-    bring.add_argument("file", metavar="FILE", help="file of this machine")
+    bring.add_argument("file", metavar="FILE", help="local file")
     bring.add_argument(
-        "--name", type=name, metavar="NAME", help="its name (default: the one it had)"
+        "--name", type=name, metavar="NAME", help="VM name (default: the original name)"
     )
     bring.add_argument("--pool", metavar="POOL", help="storage pool for its disks (default: local)")
     add_task_options(bring)
@@ -72,33 +71,33 @@ def export_vm(args: argparse.Namespace) -> int:
             raise ArgumentError(
                 f"cannot write {path}",
                 why=exc.strerror or str(exc),
-                remedy="free some space there, or name another file",
+                remedy="free up space, or choose another file",
             ) from exc
     if args.json:
         print(as_json({"file": str(path), "size_bytes": length, "sha256": digest}))
     elif not args.quiet:
-        print(f"{cell(vm['name'])} is in {path}, {size(length)}")
+        print(f"exported {cell(vm['name'])} to {path} ({size(length)})")
     return 0
 
 
 def _export_to_output(work: Work, vm: Mapping[str, Any]) -> None:
     check_output_is_open()
     try:
-        # What was written cannot be taken back, so a cut ends it.
+        # Output cannot be rewound, so a disconnect is fatal.
         work.follower.reopening(lambda: run(_export, work, vm, sys.stdout.buffer), 0)
         sys.stdout.flush()
     except BrokenPipeError as exc:
-        # Unlike the first lines of a table, a part of an archive is of no use.
+        # Unlike a truncated table, a truncated archive is useless.
         give_up_output()
         raise StreamBrokenError(
             f"the export of {vm['name']} is incomplete",
-            why="the program that reads standard output ended first",
-            remedy="look at that program's errors",
+            why="the program reading standard output exited early",
+            remedy="check that program's errors",
         ) from exc
 
 
 def _export_to_file(work: Work, vm: Mapping[str, Any], path: Path) -> tuple[int, str]:
-    # Beside its place, so that it gets there in one step; gone if anything goes wrong.
+    # Write beside the target for an atomic rename; remove the file on failure.
     with (
         rights.writing(path),
         tempfile.NamedTemporaryFile(
@@ -107,7 +106,7 @@ def _export_to_file(work: Work, vm: Mapping[str, Any], path: Path) -> tuple[int,
     ):
 
         def from_the_start() -> tuple[int, str]:
-            # The disks change meanwhile: no second export continues the first.
+            # The disks keep changing, so an export cannot be resumed.
             file.seek(0)
             file.truncate()
             return run(_export, work, vm, file)
@@ -131,20 +130,20 @@ def _target(args: argparse.Namespace, vm: Mapping[str, Any]) -> Path:
         path /= f"{vm['name']}.tar"
     if path.exists() and not args.overwrite:
         raise ArgumentError(
-            f"cannot write {path}", why="it is there already", remedy="replace it with --overwrite"
+            f"cannot write {path}", why="the file already exists", remedy="add --overwrite"
         )
     if not os.access(path.parent, os.W_OK | os.X_OK):
         there = path.parent.is_dir()
         raise ArgumentError(
             f"cannot write {path}",
-            why=f"{path.parent} is not writable for you" if there else f"there is no {path.parent}",
-            remedy="name a file in a directory of yours",
+            why=f"{path.parent} is not writable" if there else f"{path.parent} does not exist",
+            remedy="choose a file in a writable directory",
         )
     return path
 
 
 async def _export(work: Work, vm: Mapping[str, Any], file: BinaryIO) -> tuple[int, str]:
-    """Length and hash of what was written to *file*."""
+    """Stream a VM's export into *file*; return its length and SHA-256."""
     import trio
 
     path, name = f"vms/{part(vm['id'])}/export", vm["name"]
@@ -162,8 +161,8 @@ async def _export(work: Work, vm: Mapping[str, Any], file: BinaryIO) -> tuple[in
     digest = found.hexdigest()
     if message is None or message.get("sha256") != digest:
         raise StreamBrokenError(
-            f"the export of {name} is not whole",
-            why="the node ended it early" if message is None else "its hash is not what was sent",
+            f"the export of {name} is incomplete or corrupt",
+            why="the node ended the stream early" if message is None else "checksum mismatch",
             remedy="try again",
         )
     return length, digest
@@ -175,7 +174,6 @@ def import_vm(args: argparse.Namespace) -> int:
         return work.carry_out(
             [lambda client: {"task": task}],
             lambda task: (
-                f"{cell(task['subject'])} is there; "
-                f"`novacron vm start {cell(task['subject'])}` starts it"
+                f"imported {cell(task['subject'])}; start it with `novacron vm start {cell(task['subject'])}`"
             ),
         )
