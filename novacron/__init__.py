@@ -1,5 +1,4 @@
 """NovaCron: the node runtime of a distributed VM management system for bare-metal hosts."""
 
 __version__ = "0.1.0"
-"""The release; equal to the version in pyproject.toml. Here as well because asking the installed
-package's metadata costs 15 ms."""
+"""Duplicates the version in pyproject.toml, because reading package metadata costs 15 ms."""

@@ -9,16 +9,15 @@ _LOOPBACK_OF_WILDCARD = {"0.0.0.0": "127.0.0.1", "::": "::1"}
 
 
 def join_address(host: str, port: int | None) -> str:
-    """``host:port`` or ``[host]:port``; without a port, the host as it stands in a URL."""
+    """Format ``host:port`` or ``[host]:port``; without a port, the host as written in a URL."""
     written = f"[{host}]" if ":" in host else host
     return written if port is None else f"{written}:{port}"
 
 
 def split_address(text: str, *, default_port: int | None = None) -> tuple[str, int]:
-    """The host and the port of *text*. With *default_port*, the port may be left out.
+    """Parse ``host:port`` into host and port; the port is optional given *default_port*.
 
-    Raises:
-      ValueError: the host is missing, or the port is missing or not between 1 and 65535.
+    Raises ValueError: the host is missing, or the port is missing or not between 1 and 65535.
     """
     host, port = partition_address(text)
     if port is None and default_port is not None:
@@ -31,7 +30,7 @@ def split_address(text: str, *, default_port: int | None = None) -> tuple[str, i
 
 
 def is_address(text: str) -> bool:
-    """Whether :func:`split_address` accepts *text*."""
+    """Return whether *text* is a valid ``host:port``."""
     try:
         split_address(text)
     except ValueError:
@@ -40,7 +39,7 @@ def is_address(text: str) -> bool:
 
 
 def partition_address(text: str) -> tuple[str, str | None]:
-    """The host and the port of *text*, both unchecked. A bare IPv6 address has no port."""
+    """Split *text* into host and port without validation. A bare IPv6 address has no port."""
     if text.startswith("["):
         host, bracket, rest = text[1:].partition("]")
         if bracket and rest[:1] in ("", ":"):
@@ -52,23 +51,22 @@ def partition_address(text: str) -> tuple[str, str | None]:
 
 
 def host_of(text: str) -> str:
-    """The host of an address that may or may not have a port."""
+    """Return the host of an address that may have a port."""
     return partition_address(text)[0]
 
 
 def is_wildcard(host: str) -> bool:
-    """Whether a listener on *host* listens on every interface."""
+    """Return whether a listener on *host* listens on every interface."""
     return host in _LOOPBACK_OF_WILDCARD
 
 
 def dialable(host: str) -> str:
-    """The host at which this machine reaches its own listener on *host*: loopback for a wildcard."""
+    """Return the address for reaching a local listener on *host*: loopback for a wildcard."""
     return _LOOPBACK_OF_WILDCARD.get(host, host)
 
 
 def is_loopback(host: str) -> bool:
-    """Whether traffic to *host* stays on this machine. Of all names only ``localhost`` counts:
-    ``127.example.org`` may be anywhere."""
+    """Return whether *host* is a loopback address or ``localhost``; no other name counts."""
     if host in ("127.0.0.1", "::1", "localhost"):
         return True
     import ipaddress  # late: most commands never get here

@@ -17,18 +17,16 @@ if TYPE_CHECKING:
     from pydantic import BaseModel
 
 FIRST_SPEC_VERSION: Final = 1
-"""That of releases which state no version, and which ignore the one in a spec."""
+"""The version of releases that neither state nor check one."""
 SPEC_VERSION: Final = 2
-"""The newest that this release can hold. The first release that adds a field raises it."""
+"""The newest that this release supports. The first release that adds a field raises it."""
 
 
 class Since:
     """Marks a field with the spec version that introduced it.
 
     ``Since(FIRST_SPEC_VERSION)`` marks a later field that an older node may drop without harm.
-
-    Args:
-      feature: What an operator calls it, for the refusal. Empty: the field's name.
+    *feature* names it in error messages, and defaults to the field's name.
     """
 
     def __init__(self, version: int, feature: str = "") -> None:
@@ -37,18 +35,14 @@ class Since:
 
 
 def required_version(*records: BaseModel) -> int:
-    """The lowest spec version that holds *records*, such as a VM and the hardware it runs with."""
+    """Return the lowest spec version that can represent *records*, such as a VM."""
     return max((version for version, _ in _features(records)), default=FIRST_SPEC_VERSION)
 
 
 def check_receiver(vm: BaseModel, version: int, what: str, receiver: str) -> None:
-    """Check that a node which holds specs up to *version* would lose nothing of *vm*.
+    """Raise VmUnavailableError if node *receiver*, at spec *version*, would lose part of *vm*.
 
-    Args:
-      what: What fails, as in "cannot migrate web".
-      receiver: The node's name.
-
-    Raises VmUnavailableError: it is too old.
+    *what* describes the failure, as in "cannot migrate web".
     """
     lost = {feature: needed for needed, feature in _features([vm]) if needed > version}
     if not lost:
@@ -58,19 +52,19 @@ def check_receiver(vm: BaseModel, version: int, what: str, receiver: str) -> Non
         what,
         why=f"the VM needs spec version {max(lost.values())}{f' for {named}' if named else ''}, and "
         f"the release on {receiver} supports version {version}",
-        remedy=f"upgrade {receiver}" + (f", or do without {named}" if named else ""),
+        remedy=f"upgrade {receiver}" + (f", or stop using {named}" if named else ""),
     )
 
 
 def _features(value: Any) -> Iterator[tuple[int, str]]:
-    """The version and name of everything new that is in use, at any depth."""
+    """Yield the spec version and name of every versioned feature in use, at any depth."""
     if isinstance(value, tuple | list):
         for item in value:
             yield from _features(item)
     elif isinstance(value, dict):
         yield from _features(list(value.values()))
     elif hasattr(type(value), "model_fields"):
-        # A spec of a later release needs what it says: its new fields are unknown here.
+        # Trust the stated version of a later release's spec: its new fields are unknown here.
         stated = getattr(value, "spec_version", FIRST_SPEC_VERSION)
         if stated > SPEC_VERSION:
             yield stated, ""

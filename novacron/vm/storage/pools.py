@@ -1,12 +1,12 @@
-"""Pools: the directories that hold images and disks.
+"""Storage pools: the directories that hold images and disks.
 
-A pool holds all that its VMs need, with paths relative to it, so that it can be mounted elsewhere or moved.
-It contains ``pool.json`` (its identity), ``images/``, ``machines/`` and ``incoming/``. Unfinished files are only
-in the last, and are removed at the node's next start.
+A pool is self-contained and uses relative paths, so it can be mounted elsewhere or moved. It
+contains ``pool.json`` (its identity), ``images/``, ``machines/`` and ``incoming/``. Unfinished
+files are only in the last, and are removed at the node's next start.
 
-A pool is *available* while its directory shows the identity that the node remembers, else *absent*. An empty
-directory that nothing is known about is *new*: it gets its identity with the first change. So a node that boots
-before its file server writes nothing into the mount point, and adopts the pool once that is mounted.
+A pool is *available* while its directory has the identity that the node remembers, else *absent*.
+An unknown empty directory is *new*, and gets its identity with the first change. So a node that
+boots before its file server writes nothing into the mount point, and adopts the pool later.
 """
 
 from __future__ import annotations
@@ -50,10 +50,9 @@ Result = TypeVar("Result")
 
 LOCAL = "local"
 MODE = 0o711
-"""Anyone who knows a file's name can reach it, if the file's own mode allows: QEMU runs as another
-user than the node."""
+"""Traversable by all, because QEMU runs as another user; each file's own mode protects it."""
 DEADLINE_SECONDS = 10.0
-"""For a directory to respond: a file server that is gone would block its caller for ever."""
+"""An unreachable file server would otherwise block the caller forever."""
 POLL_INTERVAL_SECONDS = 5.0
 ABSENT_POLL_INTERVAL_SECONDS = 1.0
 PEER_POLL_INTERVAL_SECONDS = 30.0
@@ -70,7 +69,7 @@ class Pool(Record):
     path: Path
     shared: bool = False
     node: str = ""
-    """Set in a shared pool: this node's id. Each node throws away its own unfinished files alone."""
+    """This node's id, if the pool is shared: each node deletes only its own unfinished files."""
     driver: str = "directory"
     """A key of :data:`novacron.vm.storage.drivers.DRIVERS`."""
 
@@ -87,11 +86,11 @@ class Pool(Record):
         return self.path / "incoming"
 
     def place(self, file: str) -> Path:
-        """Where *file* of a disk lies, which is relative to the pool."""
+        """Return the absolute path of a pool-relative *file*."""
         return self.path / file
 
     def new_place(self) -> Path:
-        """Where a file or directory may be made that is not whole yet."""
+        """Return a new path in ``incoming/`` for an unfinished file or directory."""
         return self.incoming / f"{self.node}.{secrets.token_hex(8)}"
 
 
@@ -105,18 +104,18 @@ class PoolStatus(Record):
     id: str = ""
     """The identity that the node remembers; empty if it knows none yet."""
     error: PoolUnavailableError | None = None
-    """Why it is absent."""
+    """Why the pool is absent."""
 
 
 class PoolEvidence(Protocol):
-    """What else is known about a pool whose identity the node has not seen yet."""
+    """Outside knowledge about a pool whose identity the node has not seen yet."""
 
     def recorded(self, pool: str) -> Mapping[str, str]:
-        """The name of each VM and image that the records have in *pool*, by its path relative to it."""
+        """Map the relative path of each VM and image recorded in *pool* to its name."""
         ...
 
     async def identity_on_peers(self, pool: str) -> str:
-        """The identity that another node knows for the shared *pool*; empty if none does."""
+        """Return the identity that another node knows for the shared *pool*, if any."""
         ...
 
 
@@ -130,7 +129,7 @@ class Pools:
         evidence: PoolEvidence | None = None,
         trash_entries: Callable[[str], int] = lambda pool: 0,
     ) -> None:
-        """*trash_entries*: how many entries of the trash take space in the pool of that name."""
+        """*trash_entries* counts the trash entries that take space in a named pool."""
         self._trash_entries = trash_entries
         self._reserved = settings.reserved_disk_bytes
         self._node_identity = data.identity
@@ -140,13 +139,13 @@ class Pools:
         self._misconfigured: list[VmError] = []
         for name, path in settings.pools.items():
             if name == LOCAL:
-                why = "this name belongs to the pool in the data directory"
+                why = "the name is reserved for the pool in the data directory"
                 self._misconfigured.append(_unusable(name, why))
             else:
                 self._pools[name] = Pool(name, Path(path), name in settings.shared_pools)
         for name in settings.shared_pools:
             if name not in settings.pools:
-                why = "vm.shared_pools names it, but vm.pools does not"
+                why = "the pool is in vm.shared_pools, but not in vm.pools"
                 self._misconfigured.append(_unusable(name, why))
         self._status = {name: PoolStatus("new") for name in self._pools}
         self.unusable_at_start: dict[str, VmError] = {}
@@ -157,16 +156,16 @@ class Pools:
         self._with_leftovers: set[str] = set()
 
     def all(self) -> list[Pool]:
-        """Also those that cannot be used now."""
+        """Return all configured pools, including unavailable ones."""
         return list(self._pools.values())
 
     def get(self, name: str) -> Pool:
-        """Raises VmNotFoundError: there is none of this name; says which there are."""
+        """Return the pool called *name*. Raises VmNotFoundError."""
         try:
             return self._pools[name]
         except KeyError:
             raise VmNotFoundError(
-                f"there is no pool {name}",
+                f"pool {name} not found",
                 remedy=f"use one of: {', '.join(self._pools)}; or add it to the configuration",
                 key="vm.pools",
             ) from None
@@ -196,7 +195,7 @@ class Pools:
         return problems
 
     async def wait_usable(self, name: str) -> None:
-        """Return once what :meth:`prepare` found wrong with this pool has ended. Needs :meth:`monitor`."""
+        """Wait until a pool that failed :meth:`prepare` is usable. Needs :meth:`monitor`."""
         while True:
             await self.wait_available([name])
             with contextlib.suppress(VmUnavailableError):
@@ -213,26 +212,26 @@ class Pools:
         return self._status[pool.name]
 
     def stamp(self, pool: Pool) -> str:
-        """What tells a shared pool from a copy of its files; see :func:`pool_identity.read_stamp`."""
+        """Return the stamp that distinguishes a shared pool from a copy of its files."""
         return self._stamps.get(pool.name, "")
 
     def absent(self, names: Iterable[str]) -> PoolUnavailableError | None:
-        """Why one of these pools was absent at the last poll, or is not configured; None if all are there."""
+        """Return the error of a pool that is unconfigured or was absent at the last poll, if any."""
         for name in sorted(names):
             if name not in self._pools:
-                return _unusable(name, "vm.pools does not list it", "add it to the configuration")
+                return _unusable(name, "the pool is not in vm.pools", "add it to the configuration")
             if error := self._status[name].error:
                 return error
         return None
 
     async def wait_available(self, names: Iterable[str]) -> None:
-        """Return once none of these pools is absent. Needs :meth:`monitor`."""
+        """Wait until none of these pools is absent. Needs :meth:`monitor`."""
         names = set(names)
         while self.absent(names):
             await self._status_changed.wait()
 
     async def wait_changed(self) -> None:
-        """Return when the state or identity of a pool changes."""
+        """Wait until the state or identity of any pool changes."""
         await self._status_changed.wait()
 
     async def monitor(self, on_change: Callable[[Pool], None]) -> None:
@@ -254,7 +253,7 @@ class Pools:
                     if was_absent:
                         log.warning("%s", status.error)
                     else:
-                        log.info("the pool %s is available again", pool.name)
+                        log.info("pool %s is available again", pool.name)
                     on_change(pool)
 
         async with trio.open_nursery() as nursery:
@@ -264,14 +263,11 @@ class Pools:
     # --- The state now ---------------------------------------------------------------------------
 
     async def refresh(self, pool: Pool) -> PoolStatus:
-        """Read the identity of *pool*. A new pool stays new."""
+        """Re-read the identity of *pool* and return its status, without initialising a new pool."""
         return await self._refresh(pool, ask_peers=False, initialize=False)
 
     async def require_present(self, names: Iterable[str]) -> None:
-        """For what reads a pool or starts a VM from it; the pool may be full or read-only.
-
-        Raises PoolUnavailableError: one of these pools is absent now.
-        """
+        """Raise PoolUnavailableError if a pool is absent now. Full or read-only pools pass."""
         for name in sorted(set(names)):
             if name in self._pools:
                 await self.refresh(self._pools[name])
@@ -279,10 +275,7 @@ class Pools:
                 raise _copy(error)
 
     async def check(self, pool: Pool) -> None:
-        """For every change to *pool*, deletions included. Needs no free space.
-
-        Raises PoolUnavailableError: it is absent now, or cannot be written to.
-        """
+        """Raise PoolUnavailableError unless *pool* is present and writable, even if full."""
         status = await self._refresh(pool, ask_peers=True, initialize=True)
         if status.error:
             raise _copy(status.error)
@@ -290,10 +283,10 @@ class Pools:
 
     @contextlib.asynccontextmanager
     async def changing(self, pool: Pool) -> AsyncIterator[None]:
-        """:meth:`check` before the block, and the identity again after it: if the pool was unmounted in
-        between, a deletion has found nothing and must not count as done.
+        """Check that *pool* is available both before and after a block that modifies it.
 
-        Raises PoolUnavailableError, also in place of the error that the absence caused.
+        If it was unmounted in between, a deletion found nothing and must not count as done. Raises
+        PoolUnavailableError, also in place of an error that the absence caused.
         """
         await self.check(pool)
         try:
@@ -304,42 +297,36 @@ class Pools:
         await self.require_present([pool.name])
 
     async def accept(self, pool: Pool) -> PoolStatus:
-        """Take the directory as it is now for the pool, whatever was known before.
-
-        Raises PoolUnavailableError: it is missing, or cannot be written to.
-        """
+        """Adopt the directory's current identity as the pool's. Raises PoolUnavailableError."""
         async with self._locks[pool.name]:
             await self.in_thread(pool, self._accept)
         await self.check(pool)
         return self.status(pool)
 
     async def space(self, pool: Pool) -> Space:
-        """Raises PoolUnavailableError."""
+        """Return the size and free space of *pool*. Raises PoolUnavailableError."""
         await self.require_present([pool.name])
         return await self.in_thread(pool, _space)
 
     async def require(self, pool: Pool, size: int, what: str) -> None:
-        """Make sure that *size* bytes more fit into *pool* and leave the reserve alone.
+        """Raise VmCapacityError unless *size* more bytes fit into *pool* outside its reserve.
 
-        *what* needs them, as in "image debian-12".
-
-        Raises:
-          VmCapacityError: they do not.
-          PoolUnavailableError: see :meth:`check`.
+        *what* needs them, as in "image debian-12". Raises PoolUnavailableError as :meth:`check`
+        does.
         """
         await self.check(pool)
         free = (await self.in_thread(pool, _space)).free_bytes
         if size + self._reserved > free:
             raise VmCapacityError(
-                f"there is too little space for {what} in the pool {pool.name}",
-                why=f"it needs {readable(size)}, and of the {readable(free)} that are free "
-                f"{readable(self._reserved)} are kept in reserve",
+                f"not enough space for {what} in pool {pool.name}",
+                why=f"{readable(size)} needed; {readable(free)} free, of which "
+                f"{readable(self._reserved)} is reserved",
                 remedy=self.how_to_free_space(pool),
                 key="vm.reserved_disk_bytes",
             )
 
     def how_to_free_space(self, pool: Pool) -> str:
-        """The remedy for a full pool."""
+        """Return the remedy text for a full pool."""
         remedy = "delete unused images, snapshots or VMs, or use another pool"
         if count := self._trash_entries(pool.name):
             entries = "1 entry" if count == 1 else f"{count} entries"
@@ -347,13 +334,12 @@ class Pools:
         return remedy
 
     async def in_thread(self, pool: Pool, function: Callable[[Pool], Result]) -> Result:
-        """Run a short blocking *function* on *pool* with a deadline. If it hangs, it is abandoned and takes no
-        thread that other pools need.
+        """Run a short blocking *function* on *pool* in a thread, with a timeout.
 
-        Raises PoolUnavailableError: it timed out or raised OSError.
+        A hung call cannot starve other pools. Raises PoolUnavailableError on timeout or OSError.
         """
         if not pool.path.is_absolute():
-            raise _unusable(pool.name, f"{pool.path} is no absolute path")
+            raise _unusable(pool.name, f"{pool.path} is not an absolute path")
         try:
             with trio.fail_after(DEADLINE_SECONDS):
                 return await trio.to_thread.run_sync(
@@ -365,11 +351,11 @@ class Pools:
             raise _unusable(
                 pool.name,
                 str(exc),
-                f"mount it; if the directory is new or was replaced on purpose, run `novacron pool accept {pool.name}`",
+                f"mount the pool; if the directory is new or was replaced on purpose, run `novacron pool accept {pool.name}`",
             ) from exc
         except FileNotFoundError as exc:
-            why = f"there is no directory {pool.path}: it may not be mounted"
-            raise _unusable(pool.name, why, "mount it, or create the directory") from exc
+            why = f"directory {pool.path} does not exist; it may not be mounted"
+            raise _unusable(pool.name, why, "mount the pool, or create the directory") from exc
         except OSError as exc:
             raise _unusable(pool.name, f"{exc.filename or pool.path}: {exc.strerror}") from exc
 
@@ -386,7 +372,7 @@ class Pools:
     async def _identify_once(self, pool: Pool, on_peers: str, *, initialize: bool) -> PoolStatus:
         before = self._status[pool.name]
         status = PoolStatus("absent", before.id, _no_response(pool))
-        # The lock keeps changes out until the leftovers are gone, and results in their order.
+        # The lock blocks changes until leftovers are removed, and orders the results.
         with trio.move_on_after(DEADLINE_SECONDS):
             async with self._locks[pool.name]:
                 status = await self._identify_locked(pool, on_peers, initialize)
@@ -419,11 +405,11 @@ class Pools:
     # --- In a worker thread ----------------------------------------------------------------------
 
     def _recognize(self, pool: Pool) -> PoolStatus | None:
-        """Compare the directory with the identity that the node remembers; None if it remembers none."""
+        """Compare a pool's directory with its remembered identity; None if there is none."""
         known = self._known.get(pool.name)
         if pool.name == LOCAL and not os.path.lexists(pool.path):
             if known is not None and known.id:
-                raise NotThePoolError(f"there is no directory {pool.path}")
+                raise NotThePoolError(f"directory {pool.path} does not exist")
             make_directory(pool.path, MODE)
         found = pool_identity.read_identity(pool.path)
         if known is None or not known.id:
@@ -432,7 +418,7 @@ class Pools:
             self._known.remember(pool.name, KnownPool(str(pool.path), found))
             return PoolStatus("available", found)
         if known.path != str(pool.path):
-            return None  # The operator gave the name to another directory.
+            return None  # The operator pointed the pool at another directory.
         raise NotThePoolError(
             f"{pool.path} holds another pool (identity {found[:8]}, expected {known.id[:8]})"
             if found
@@ -482,7 +468,7 @@ class Pools:
 
 
 def pools_of(vm: Vm, images: Mapping[str, Image]) -> set[str]:
-    """The names of the pools that *vm* needs to start. *images* are the node's, by id."""
+    """Return the names of the pools that *vm* needs to start. *images* are the node's, by id."""
     boot_images = (images.get(id) for id in (vm.kernel, vm.initrd) if id)
     return (
         {vm.pool}
@@ -492,46 +478,45 @@ def pools_of(vm: Vm, images: Mapping[str, Image]) -> set[str]:
 
 
 def _unusable(
-    name: str, why: str, remedy: str = "correct it, or take it out of the configuration"
+    name: str,
+    why: str,
+    remedy: str = "correct the pool's configuration, or remove the pool from it",
 ) -> PoolUnavailableError:
-    return PoolUnavailableError(
-        f"cannot use the pool {name}", why=why, remedy=remedy, key="vm.pools"
-    )
+    return PoolUnavailableError(f"cannot use pool {name}", why=why, remedy=remedy, key="vm.pools")
 
 
 def _no_response(pool: Pool) -> PoolUnavailableError:
-    why = f"{pool.path} does not answer: its file server may be gone"
-    return _unusable(pool.name, why, "check its file server or disk")
+    why = f"{pool.path} is not responding; the file server may be down"
+    return _unusable(pool.name, why, "check the pool's file server or disk")
 
 
 def _copy(error: PoolUnavailableError) -> PoolUnavailableError:
-    """Raising one instance in several tasks would mix their tracebacks."""
+    """Copy an error: raising one instance in several tasks would mix their tracebacks."""
     copy = PoolUnavailableError(error.what, why=error.why, remedy=error.remedy, key="vm.pools")
     copy.__cause__ = error.__cause__
     return copy
 
 
 def publish(pool: Pool, path: Path, file: str, *, written: bool, replace: bool = False) -> None:
-    """Give the whole file at *path* its place in *pool*, durably. *written*: by QEMU. Blocks.
+    """Durably move the finished file at *path* to its name in *pool*. Blocks.
 
-    Raises:
-      VmConflictError: there is a file of this name already, and it may not *replace* it.
+    *written* means that QEMU writes to it. Raises VmConflictError if it exists, unless *replace*.
     """
     target = pool.place(file)
-    # QEMU runs as another user where there is one. Its group is given what it writes when it starts.
+    # QEMU may run as another user; its group is assigned to the file when the VM starts.
     os.chmod(path, 0o660 if written else 0o644)
     sync(path)
     if not target.parent.is_dir():
         _make_place(target.parent)
         fsync_directory(target.parent.parent)
     if not replace and target.exists():
-        raise VmConflictError(f"cannot make {target.name}", why=f"there is a file {target} already")
+        raise VmConflictError(f"cannot create {target.name}", why=f"{target} already exists")
     os.rename(path, target)
     fsync_directory(target.parent)
 
 
 def sync(path: Path) -> None:
-    """Have on the disk what other programs wrote to *path*. Blocks."""
+    """Fsync a file that another program wrote. Blocks."""
     descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
         os.fsync(descriptor)
@@ -553,12 +538,12 @@ def _node_id(path: Path) -> str:
 
 
 def _has_contents(pool: Pool) -> bool:
-    """Earlier releases created the three directories in any mount point: only what is in them counts."""
+    """Return whether a pool holds images or VMs; earlier releases left empty directories."""
     return any(place.is_dir() and os.listdir(place) for place in (pool.images, pool.machines))
 
 
 def _remove_leftovers(pool: Pool) -> None:
-    """Other nodes' files stay, also where this node's configuration does not call the pool shared."""
+    """Delete this node's unfinished files; never other nodes', even if not configured as shared."""
     with contextlib.suppress(OSError), os.scandir(pool.incoming) as entries:
         for entry in entries:
             if pool.shared:

@@ -1,4 +1,4 @@
-"""Probes: empty files with random names, by which another node proves that it sees the same storage."""
+"""Probe files: empty files with random names, by which a peer proves that it shares a pool."""
 
 from __future__ import annotations
 
@@ -15,9 +15,9 @@ NAME_PATTERN = r"^[0-9a-z-]{0,64}\.[0-9a-f]{16}$"
 
 @contextlib.asynccontextmanager
 async def placed(pools: Pools, pool: Pool) -> AsyncIterator[str]:
-    """The name of a new probe in *pool*. No NFS client can have cached that this name is missing.
+    """Create a probe file in *pool* and yield its name. Raises PoolUnavailableError.
 
-    Raises PoolUnavailableError.
+    The name is new, so no NFS client can have cached it as missing.
     """
     await pools.check(pool)
     path = pool.new_place()
@@ -30,11 +30,11 @@ async def placed(pools: Pools, pool: Pool) -> AsyncIterator[str]:
         await pools.in_thread(pool, create)
         yield path.name
     finally:
-        # One that stays is removed at the node's next start.
+        # A leftover probe is removed at the node's next start.
         with trio.CancelScope(shield=True), contextlib.suppress(PoolUnavailableError):
             await pools.in_thread(pool, lambda pool: path.unlink(missing_ok=True))
 
 
 def is_in(name: str, pool: Pool) -> bool:
-    """Whether *pool* shows the probe *name*. Blocks."""
+    """Return whether the probe file *name* is visible in *pool*. Blocks."""
     return (pool.incoming / name).exists()

@@ -1,8 +1,7 @@
-"""The one place that calls qemu-img.
+"""The only module that runs qemu-img.
 
-It reads what strangers wrote, so it gets little memory and processor time where it looks at a file
-that nobody checked before, and is always told the format: a guessed one lets a guest write a header
-that makes its disk read other files of the host.
+Untrusted files are read under memory and CPU limits. The format is always explicit: with probing, a
+guest could write a header that makes its disk read other files of the host.
 """
 
 from __future__ import annotations
@@ -36,18 +35,17 @@ PROGRAM = "qemu-img"
 SERVER = "qemu-nbd"
 PACKAGE = "qemu-utils"
 SHORT = 60.0
-"""Seconds without any I/O for what touches no data."""
 LONG = 24 * 3600.0
-"""The same for what copies a disk: its last flush shows as no I/O."""
+"""Long, because a copy's final flush does not show as I/O."""
 MOST_OUTPUT = 4 * MIB
 SIGNALS_OF_BAD_IMAGES = (signal.SIGXCPU, signal.SIGABRT, signal.SIGSEGV, signal.SIGFPE)
-"""An end by any other signal says nothing about the image."""
+"""Any other signal says nothing about the image."""
 
 STARTED_BY = "NOVACRON_STARTED_BY"
-"""In the environment of each call: which process waits for it."""
+"""The environment variable that identifies the process that started each call."""
 
 Progress = Callable[[float], None]
-"""Told which part is done, from 0 to 1."""
+"""Called with the fraction done, from 0 to 1."""
 
 
 class Bounds(Record):
@@ -58,7 +56,7 @@ class Bounds(Record):
 
 
 STRANGERS = Bounds(GIB, 300)
-"""For files that were not checked. A whole image of 8 TiB is checked within them."""
+"""Enough to check a full image of 8 TiB."""
 
 
 async def run(
@@ -69,22 +67,22 @@ async def run(
     progress: Progress | None = None,
     accept: tuple[int, ...] = (0,),
 ) -> str:
-    """Run qemu-img and return what it said. *what* is done with it, as in "clone debian-12".
+    """Run qemu-img and return its output. *what* names the action, as in "clone debian-12".
 
-    When the caller is cancelled it is killed, and has ended when this returns.
+    On cancellation the process is killed and reaped.
 
     Raises:
-      VmUnavailableError: it is not installed, or was killed.
+      VmUnavailableError: qemu-img is not installed, or was killed.
       VmCapacityError: the disk is full.
-      VmConflictError: a running machine uses the file.
-      VmUnresponsiveError: it read and wrote nothing for *deadline* seconds.
-      VmError: anything else, in its own words.
+      VmConflictError: a running VM uses the file.
+      VmUnresponsiveError: there was no I/O for *stall_seconds*.
+      VmError: any other failure.
     """
     program = shutil.which(PROGRAM)
     if program is None:
         raise VmUnavailableError(
             f"cannot {what}",
-            why=f"there is no {PROGRAM} on this host",
+            why=f"{PROGRAM} is not installed",
             remedy=f"on Debian and Ubuntu: apt install {PACKAGE}",
         )
     command = [program, str(arguments[0])]
@@ -97,8 +95,8 @@ async def run(
     except trio.TooSlowError:
         raise VmUnresponsiveError(
             f"cannot {what}",
-            why=f"{PROGRAM} read and wrote nothing for {deadline:g} s",
-            remedy="look at the load of this host and its disks, then try again",
+            why=f"{PROGRAM} did no I/O for {deadline:g} s",
+            remedy="check the load of this host and its disks, then try again",
         ) from None
     except OSError as exc:
         raise VmUnavailableError(f"cannot {what}", why=f"{program}: {exc.strerror}") from exc
@@ -108,32 +106,30 @@ async def run(
 
 
 def failure(what: str, code: int, complaint: str) -> VmError:
-    """qemu-img's end with *code* and *complaint* as an error that says what to do. Pure."""
+    """Translate qemu-img's exit status and stderr into an error with a remedy. Pure."""
     lines = [line.strip() for line in complaint.splitlines() if line.strip()]
-    why = re.sub(r"^qemu-img: ", "", lines[-1] if lines else f"{PROGRAM} ended with {code}")[:400]
+    why = re.sub(r"^qemu-img: ", "", lines[-1] if lines else f"{PROGRAM} exited with {code}")[:400]
     if "No space left on device" in complaint or "Disk quota exceeded" in complaint:
         return VmCapacityError(
-            f"cannot {what}", why="the disk is full", remedy="free space on it, then try again"
+            f"cannot {what}", why="the disk is full", remedy="free disk space and try again"
         )
     if "lock" in complaint and "Is another process using the image" in complaint:
         return VmConflictError(
-            f"cannot {what}",
-            why="a running machine uses the disk",
-            remedy="stop it first",
+            f"cannot {what}", why="the disk is in use by a running VM", remedy="stop the VM first"
         )
     if code < 0 and -code not in SIGNALS_OF_BAD_IMAGES:
         return VmUnavailableError(
             f"cannot {what}",
             why=f"{PROGRAM} was killed by {_signal_name(-code)}",
-            remedy="look for the kernel's out-of-memory killer in `journalctl -k`, then try again",
+            remedy="check `journalctl -k` for the out-of-memory killer, then try again",
         )
     if code < 0 or "Cannot allocate memory" in complaint:
         return VmInvalidError(
             f"cannot {what}",
-            why="the file takes more memory or time to read than a sound image does"
+            why="reading the file takes more memory or CPU time than a valid image would"
             if -code in (signal.SIGXCPU, signal.SIGABRT) or code >= 0
             else f"{PROGRAM} crashed with signal {-code}",
-            remedy="make it again: qemu-img convert -O qcow2 OLD NEW",
+            remedy="rewrite the image: qemu-img convert -O qcow2 OLD NEW",
         )
     return VmError(f"cannot {what}", why=why)
 
@@ -173,7 +169,7 @@ async def _run(
     finally:
         if process.returncode is None:
             process.kill()
-            # A process that waits for a dead file server ends when that is back, not before.
+            # A process blocked on a dead file server cannot exit until the server is back.
             with trio.move_on_after(5, shield=True):
                 await process.wait()
         with trio.CancelScope(shield=True):
@@ -183,7 +179,7 @@ async def _run(
 
 
 async def _extend_during_io(pid: int, scope: trio.CancelScope, stall_seconds: float) -> None:
-    """Move the deadline of *scope* while the process reads or writes: a disk of terabytes takes days."""
+    """Extend the deadline of *scope* while the process does I/O: a huge disk takes days."""
     before = b""
     while True:
         await trio.sleep(stall_seconds / 4)
@@ -194,18 +190,17 @@ async def _extend_during_io(pid: int, scope: trio.CancelScope, stall_seconds: fl
 
 
 def environment() -> dict[str, str]:
-    """For a program that :func:`end_orphans` is to know."""
+    """Return a child's environment, tagged so that :func:`kill_orphans` can find it."""
     return {**os.environ, "LC_ALL": "C", STARTED_BY: f"{os.getpid()} {_begin('self').decode()}"}
 
 
 def end_orphans() -> None:
-    """End the calls of nodes that were killed: nobody waits for them, and they hold on to disks that
-    machines are to be started with. Blocks."""
+    """Kill the qemu-img and qemu-nbd processes of dead nodes, which still lock disks. Blocks."""
     for name in os.listdir("/proc"):
-        # Whatever ends meanwhile, or is not this user's, is no such call.
+        # Skip processes that exit meanwhile or belong to another user.
         with contextlib.suppress(OSError):
             if name.isdigit() and _read_process(name, "comm").strip().decode() in (PROGRAM, SERVER):
-                # A pid may be reused while it is looked at.
+                # The pidfd guards against pid reuse.
                 handle = pidfd_open(int(name))
                 try:
                     if _is_orphan(name):
@@ -227,20 +222,20 @@ def _is_orphan(pid: str) -> bool:
 
 
 def _shares_our_pids(pid: str) -> bool:
-    """A node in a container names itself by a pid that means another process here."""
+    """Return whether a process is in our pid namespace, so that its pids are comparable."""
     return os.readlink(f"/proc/{pid}/ns/pid") == os.readlink("/proc/self/ns/pid")
 
 
 def _has_our_clock(pid: str) -> bool:
-    """From another time namespace, as containers may have, every process seems to have begun at another time."""
+    """Return whether a process is in our time namespace, so that start times are comparable."""
     try:
         return _read_process(pid, "timens_offsets") == _read_process("self", "timens_offsets")
     except FileNotFoundError:
-        return True  # the kernel has none
+        return True  # no time namespaces
 
 
 def _begin(pid: str) -> bytes:
-    """When the process began, in clock ticks after the boot: with its number this names it for good."""
+    """Return a process's start time in clock ticks since boot."""
     return _read_process(pid, "stat").rpartition(b")")[2].split()[19]
 
 
@@ -252,12 +247,12 @@ def _read_process(pid: str, name: str) -> bytes:
 def _limit(pid: int, bounds: Bounds) -> None:
     try:
         resource.prlimit(pid, resource.RLIMIT_AS, (bounds.memory_bytes, bounds.memory_bytes))
-        # The soft limit sends SIGXCPU. The hard one sends SIGKILL, which anybody may have sent.
+        # The soft limit sends SIGXCPU. The hard limit's SIGKILL would be ambiguous.
         seconds = bounds.processor_seconds
         resource.prlimit(pid, resource.RLIMIT_CPU, (seconds, seconds + 5))
         resource.prlimit(pid, resource.RLIMIT_CORE, (0, 0))
     except ProcessLookupError:
-        pass  # it has ended
+        pass  # already exited
 
 
 async def _read(stream: trio.abc.ReceiveStream, kept: bytearray, progress: Progress | None) -> None:
@@ -269,12 +264,11 @@ async def _read(stream: trio.abc.ReceiveStream, kept: bytearray, progress: Progr
             kept += chunk
 
 
-# --- What is done with it -------------------------------------------------------------------------
+# --- Subcommands -------- -------------------------------------------------------------------------
 
 
 async def damage(path: Path, *, what: str, deadline: float = 3600.0) -> str:
-    """A description of the qcow2 file's damage, or an empty text. Clusters that are merely lost do no
-    harm."""
+    """Describe any corruption in a qcow2 file, or return "". Leaked clusters are ignored."""
     try:
         text = await run(
             "check",
@@ -293,22 +287,22 @@ async def damage(path: Path, *, what: str, deadline: float = 3600.0) -> str:
         raise
     found = json.loads(text)
     errors = found.get("corruptions", 0) + found.get("check-errors", 0)
-    return f"{errors} errors in its tables" if errors else ""
+    return f"{errors} errors in the qcow2 tables" if errors else ""
 
 
 async def data(path: Path, format: str, *, what: str) -> list[tuple[int, int]]:
-    """Offsets and sizes of all but the holes in what the image shows."""
+    """Return the offset and size of each range of the image that is not a hole."""
     text = await run("map", "--output=json", "-f", format, path, what=what, bounds=STRANGERS)
     if len(text) >= MOST_OUTPUT:
-        return [(0, 1 << 62)]  # so many pieces that nobody lists them
+        return [(0, 1 << 62)]  # too fragmented to list
     return [(one["start"], one["length"]) for one in json.loads(text) if not one["zero"]]
 
 
 async def create(path: Path, size: int, *, backing: str = "", format: str = "", what: str) -> None:
-    """Make a qcow2 file. *backing* is relative to its directory, *format* that of the file named."""
+    """Create a qcow2 file. *backing* is relative to its directory and has *format*."""
     options = ["-q", "-f", "qcow2"]
     if backing:
-        # -u: not opened, since a running machine may hold it.
+        # -u: do not open the backing file, which a running VM may have locked.
         options += ["-u", "-b", backing, "-F", format]
     await run("create", *options, path, str(size), what=what)
 
@@ -326,7 +320,7 @@ async def convert(
     what: str,
     progress: Progress | None = None,
 ) -> None:
-    """Copy all that *source* shows, with what it stands on, into one qcow2 file."""
+    """Flatten *source* and its backing chain into one qcow2 file."""
     options = ["-c"] if compressed else []
     await run(
         "convert", *options, "-f", format, "-O", "qcow2", source, target,
@@ -344,11 +338,10 @@ async def rebase(
     checked: bool = True,
     in_use: bool = False,
 ) -> None:
-    """Give the qcow2 file the backing file *backing*, or none, and keep its content. Not *checked*: only the
-    name in its header is changed.
+    """Rebase a qcow2 file onto *backing*, or onto nothing, preserving its content.
 
-    *in_use*: it must survive an interruption. qemu-img writes the header before its cached tables, so every
-    write is flushed then.
+    Unless *checked*, only the header changes. With *in_use* every write is flushed to survive an
+    interruption, because qemu-img writes the header before its cached tables.
     """
     options = ["-F", format] if backing else []
     if not checked:
@@ -362,5 +355,5 @@ async def rebase(
 
 
 async def commit(path: Path, *, what: str, progress: Progress | None = None) -> None:
-    """Write all that the qcow2 file holds into the one below it, and leave it as it is."""
+    """Commit a qcow2 overlay into its backing file, leaving the overlay unchanged."""
     await run("commit", "-d", "-f", "qcow2", path, what=what, deadline=LONG, progress=progress)

@@ -1,7 +1,7 @@
 """The files of replicas in a pool.
 
-A disk of a replica is one qcow2 file that stands on nothing. A round is written to a layer above it, which is
-folded in once the round is on record, and thrown away otherwise.
+Each disk of a replica is one standalone qcow2 file. A replication round is written to an overlay,
+which is committed once the round is recorded, and discarded otherwise.
 """
 
 from __future__ import annotations
@@ -26,8 +26,7 @@ WHAT: Final = "write a replica"
 
 
 def whole_file(id: str, disk: Disk) -> str:
-    """The replica's file for the machine with that id, relative to the pool. A new disk may have the
-    name of an old one."""
+    """Return the pool-relative path of a disk's replica, by disk id since names are reused."""
     return f"{REPLICAS}/{id}/{disk.name}.{disk.id}.qcow2"
 
 
@@ -36,13 +35,13 @@ def _layer(id: str, disk: Disk) -> str:
 
 
 async def _begin(pools: Pools, id: str, disk: Disk, *, anew: bool) -> Path:
-    """Where a round is written. *anew*: the replica has nothing of this disk that it could build on."""
+    """Return the file for a replication round; *from_scratch* if there is no replica yet."""
     pool, file = pools.get(disk.pool), _layer(id, disk)
     path = pool.place(file)
     await trio.to_thread.run_sync(make_directory, path.parent)
     with contextlib.suppress(FileNotFoundError):
         if anew and not await _has_backing(path):
-            # A first copy that was cut off goes on with what has come.
+            # Resume an interrupted initial copy.
             return path
     below = "" if anew else os.path.basename(whole_file(id, disk))
     async with files.creating(pool, file, replace=True) as new:
@@ -51,7 +50,7 @@ async def _begin(pools: Pools, id: str, disk: Disk, *, anew: bool) -> Path:
 
 
 async def fold(pools: Pools, id: str, disks: Sequence[Disk]) -> None:
-    """Make a round the replica. Cut off at any point, the same call goes on."""
+    """Commit a replication round into the replica. Can be repeated after an interruption."""
     await pools.require_present(disk.pool for disk in disks)
     for disk in disks:
         pool, file = pools.get(disk.pool), _layer(id, disk)
@@ -67,7 +66,7 @@ async def fold(pools: Pools, id: str, disks: Sequence[Disk]) -> None:
 
 
 async def commit(pool: Pool, file: str) -> None:
-    """Write an overlay into its backing file. Interrupted, the overlay still has the same content."""
+    """Commit an overlay into its backing file. An interruption does not change its content."""
     links = await trio.to_thread.run_sync(chains.read_chain, pool, file)
     await qemu_img.commit(pool.place(file), what=WHAT)
     await trio.to_thread.run_sync(sync, pool.place(links[1].name))
@@ -93,20 +92,20 @@ async def remove(pools: Pools, id: str, but: Collection[Disk] = ()) -> None:
 
 @contextlib.asynccontextmanager
 async def writing(pools: Pools, id: str, disk: Disk, *, anew: bool) -> AsyncIterator[nbd.Export]:
-    """The overlay that takes one round of *disk*."""
+    """Open, over NBD, the overlay that receives one replication round of *disk*."""
     path = await _begin(pools, id, disk, anew=anew)
     async with nbd.opened(str(path), "--discard=unmap", "--cache=writeback", what=WHAT) as export:
         yield export
 
 
 async def exists(pools: Pools, id: str, disk: Disk) -> bool:
-    """Raises PoolUnavailableError: an absent pool must not pass for one without the replica."""
+    """Return whether *disk* has a replica. Raises PoolUnavailableError if its pool is absent."""
     await pools.require_present([disk.pool])
     return await trio.Path(pools.get(disk.pool).place(whole_file(id, disk))).exists()
 
 
 async def promote(pools: Pools, id: str, disk: Disk) -> None:
-    """Make the replica's file that of *disk*. Raises VmConflictError: that file exists."""
+    """Promote a replica to be the file of *disk*. Raises VmConflictError if that exists."""
     pool = pools.get(disk.pool)
     path = pool.place(whole_file(id, disk))
     async with pools.changing(pool):

@@ -1,4 +1,4 @@
-"""A VM's files on their way from one node's pools to another's."""
+"""Transfers a VM's files from one node's pools to another's."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ class SnapshotFile(Stored):
 
 
 def owned_pools(vm: Vm) -> set[str]:
-    """The pools in which *vm* has files of its own, as opposed to images."""
+    """Return the pools in which *vm* has its own files, as opposed to images."""
     return {volume.pool for volume in volumes_of(vm)} | {vm.pool}
 
 
@@ -46,8 +46,7 @@ def owned_pools(vm: Vm) -> set[str]:
 async def snapshot_files(
     pools: Pools, vm: Vm, images: Iterable[Image]
 ) -> tuple[list[SnapshotFile], dict[str, str]]:
-    """The files of the snapshots of *vm*, each after its backing file, and each disk's backing file by the
-    disk's id."""
+    """Return the VM's snapshot files, backing files first, and each disk's backing file by id."""
     if not vm.snapshots:
         return [], {}
     active = {Volume(disk.pool, disk.file): disk.id for disk in vm.disks if disk.kind == "disk"}
@@ -83,12 +82,12 @@ async def snapshot_files(
 
 
 async def is_directly_on(pools: Pools, disk: Disk, image: Image) -> bool:
-    """Whether *image* is the backing file of *disk*, without an overlay in between."""
+    """Return whether *image* is the direct backing file of *disk*."""
     return (await driver_for(pools, disk.pool).info(disk.file)).backing == image_file(image)
 
 
 async def page_index(pools: Pools, image: Image) -> Path | None:
-    """The index by which a guest's pages are found in *image*, if it has one."""
+    """Return the path of the image's page index, if it has one."""
     pool = pools.get(image.pool)
     exists = await trio.to_thread.run_sync(image_index.exists, pool, image)
     return pool.place(index_file(image.id)) if exists else None
@@ -101,7 +100,7 @@ async def read(driver: PoolDriver, name: str, consume: Callable[[bytes], Awaitab
 
 
 async def is_staged(pools: Pools, pool: Pool, file: str) -> bool:
-    """Whether some node has received *file* into *pool*, and not yet published it."""
+    """Return whether any node has received *file* into *pool* but not yet published it."""
     pattern = f"*/{os.path.basename(file)}"
     return await pools.in_thread(pool, lambda pool: any(pool.incoming.glob(pattern)))
 
@@ -110,13 +109,13 @@ async def is_staged(pools: Pools, pool: Pool, file: str) -> bool:
 
 
 async def has_files(pools: Pools, pool: Pool, vm_id: str) -> bool:
-    """Whether *pool* holds anything of this VM."""
+    """Return whether *pool* holds any file of this VM."""
     directory = pool.place(volumes.directory_of(vm_id))
     return await pools.in_thread(pool, lambda _: directory.is_dir() and any(directory.iterdir()))
 
 
 async def missing_volume(pools: Pools, vm: Vm, names: Iterable[str]) -> Volume | None:
-    """A disk or snapshot of *vm* that should be in one of these pools, and is not."""
+    """Return a disk or snapshot volume of *vm* that is missing from these pools, if any."""
 
     def first_missing(pool: Pool) -> Volume | None:
         here = sorted(volume for volume in volumes_of(vm) if volume.pool == pool.name)
@@ -133,10 +132,9 @@ def _claim_file(vm_id: str, migration: str) -> str:
 
 
 async def claim(pools: Pools, pool: Pool, vm: Vm, migration: str) -> None:
-    """Create the directory of *vm*, marked as this migration's. Both happen in one rename, which fails if
-    the directory holds anything, as the source's own does.
+    """Atomically create the VM's directory, marked as belonging to this migration.
 
-    Raises VmConflictError: the pool holds files of the VM.
+    Raises VmConflictError: the directory already holds files, as the source's own does.
     """
     mark = pool.place(_claim_file(vm.id, migration))
 
@@ -160,7 +158,7 @@ async def claim(pools: Pools, pool: Pool, vm: Vm, migration: str) -> None:
 
 def occupied(pool: Pool, vm: Vm) -> VmConflictError:
     return VmConflictError(
-        f"the pool {pool.name} on the destination already holds files of {vm.name}",
+        f"pool {pool.name} on the destination already holds files of {vm.name}",
         why=f"{pool.place(volumes.directory_of(vm.id))} exists, and is not known to be shared",
         remedy="if both nodes mount this directory, upgrade both, or give the pool the same name and "
         "add it to vm.shared_pools on both; otherwise run `novacron pool check --repair` there",
@@ -169,8 +167,7 @@ def occupied(pool: Pool, vm: Vm) -> VmConflictError:
 
 
 async def remove_claimed(pools: Pools, pool: Pool, vm_id: str, migration: str) -> None:
-    """Remove the VM's directory if this migration created it. The mark goes last, so that an interrupted
-    call can be repeated."""
+    """Remove the VM's directory if this migration created it. Idempotent: the mark goes last."""
     mark = pool.place(_claim_file(vm_id, migration))
 
     def remove() -> None:
@@ -178,7 +175,7 @@ async def remove_claimed(pools: Pools, pool: Pool, vm_id: str, migration: str) -
             for path in set(mark.parent.iterdir()) - {mark}:
                 path.unlink()
             mark.unlink()
-        with contextlib.suppress(OSError):  # It is another's, or gone.
+        with contextlib.suppress(OSError):  # Not ours, or already removed.
             mark.parent.rmdir()
         fsync_directory(pool.machines)
 
@@ -187,7 +184,7 @@ async def remove_claimed(pools: Pools, pool: Pool, vm_id: str, migration: str) -
 
 
 async def release_claim(pools: Pools, pool: Pool, vm_id: str, migration: str) -> None:
-    """The VM has arrived: its directory is no longer the migration's."""
+    """Remove the migration's mark from the directory of a VM that has arrived."""
     await driver_for(pools, pool.name).delete(_claim_file(vm_id, migration))
 
 
@@ -221,12 +218,12 @@ class Staging:
         image: Image | None,
         chunks: AsyncIterable[bytes],
     ) -> None:
-        """*image*: this node's copy of the file's backing image."""
+        """Stage a snapshot file; *image* is this node's copy of its backing image."""
         self._files[file] = await driver.stage(
             file.file, chunks, file.size_bytes, backing=file.below, image=image
         )
         if self._discarded:
-            # The migration ended while this file was on its way.
+            # The migration ended while this file was in transit.
             await self.discard()
 
     async def publish(self) -> None:

@@ -1,7 +1,7 @@
-"""The trash of a pool: directories of VMs that are gone, and orphaned files.
+"""A pool's trash: the directories of deleted VMs, and orphaned files.
 
-A VM's directory is renamed to ``trash/VM_ID.FOLDER_ID``, which needs no free space and keeps it as deep in
-the pool as before, so that its overlays still find their images. Release ca96932b used
+A VM's directory is renamed to ``trash/VM_ID.FOLDER_ID``, which needs no free space and preserves
+its depth, so that overlays still find their images. Release ca96932b used
 ``superseded/NAME.TIME/machines/VM_ID``.
 """
 
@@ -59,7 +59,7 @@ class Found(Record):
     directory: str
     vm_id: str
     vm_name: str
-    """Empty where the directory does not tell."""
+    """Empty if the directory name does not include it."""
     moved_at: float
 
 
@@ -76,18 +76,18 @@ def files_directory(folder_id: str) -> str:
 
 
 def vm_of_directory(path: str) -> str | None:
-    """The id of the VM whose own directory *path* is."""
+    """Return the id of the VM whose directory is *path*, if it is a VM directory."""
     name = base_name(path)
     return name if path == volumes.directory_of(name) else None
 
 
 def with_vm(file: str, vm_id: str) -> str:
-    """*file* of one VM, once its directory belongs to the VM *vm_id*."""
+    """Return the path that *file* has in the directory of VM *vm_id*."""
     return within(volumes.directory_of(vm_id), file)
 
 
 def within(directory: str, file: str) -> str:
-    """*file* of a VM, once the VM's directory is *directory*."""
+    """Return the path that *file* has once its VM's directory is *directory*."""
     return f"{directory}/{base_name(file)}"
 
 
@@ -97,10 +97,7 @@ async def prepare(pool: Pool) -> None:
 
 
 async def move(pool: Pool, source: str, target: str) -> bool:
-    """Rename durably. Returns False where *source* is missing.
-
-    Raises VmConflictError: both exist.
-    """
+    """Rename durably; return False if *source* is missing. Raises VmConflictError if both exist."""
 
     def run() -> bool:
         old, new = pool.place(source), pool.place(target)
@@ -108,7 +105,7 @@ async def move(pool: Pool, source: str, target: str) -> bool:
             return False
         if os.path.lexists(new):
             raise VmConflictError(
-                f"cannot move {source} in the pool {pool.name}",
+                f"cannot move {source} in pool {pool.name}",
                 why=f"{new} exists",
                 remedy="run `novacron pool check`",
             )
@@ -122,7 +119,7 @@ async def move(pool: Pool, source: str, target: str) -> bool:
 
 
 async def remove(pool: Pool, directory: str) -> None:
-    """Delete what is left of a directory in the trash."""
+    """Delete a directory in the trash, if it still exists."""
     area, name, *_ = PurePosixPath(directory).parts
     if area not in (TRASH, SUPERSEDED) or name == "..":
         raise ValueError(f"{directory} is not in the trash")
@@ -138,7 +135,7 @@ async def remove(pool: Pool, directory: str) -> None:
 async def prune(
     pool: Pool, directory: str, volumes_kept: Iterable[str], snapshots_dropped: Collection[str]
 ) -> None:
-    """Delete the overlays that none of *volumes_kept* needs, and the other files of some snapshots."""
+    """Delete the overlays that *volumes_kept* do not need, and dropped snapshots' files."""
     overlays = await read_overlays(pool, directory)
     needed = _with_backing(overlays, volumes_kept)
 
@@ -181,7 +178,7 @@ async def used_bytes(pool: Pool, directory: str) -> int:
 
 
 async def read_overlays(pool: Pool, directory: str) -> dict[str, Overlay]:
-    """The readable qcow2 files in *directory*, by name."""
+    """Return the readable qcow2 files in *directory*, by name."""
 
     def run() -> dict[str, Overlay]:
         paths = [path for path in _listing(pool.place(directory)) if path.suffix == ".qcow2"]
@@ -191,7 +188,7 @@ async def read_overlays(pool: Pool, directory: str) -> dict[str, Overlay]:
 
 
 async def read_overlay(pool: Pool, file: str) -> Overlay | None:
-    """None: it is missing, or no qcow2 file. A QEMU that has it open may hold writes that do not show."""
+    """Describe a qcow2 file, ignoring QEMU's cached writes; None if missing or not qcow2."""
     return await _run(pool, lambda: _read_overlay(pool.place(file)))
 
 
@@ -200,7 +197,7 @@ async def exists(pool: Pool, file: str) -> bool:
 
 
 async def relink(pool: Pool, directory: str) -> None:
-    """Have overlays name their backing files without the id of their VM, which changes."""
+    """Rewrite the overlays' backing file names without the VM's id, which is about to change."""
     for overlay in (await read_overlays(pool, directory)).values():
         if overlay.backing_overlay not in ("", overlay.backing):
             await qemu_img.rebase(
@@ -252,7 +249,7 @@ async def _run(pool: Pool, work: Callable[[], Result]) -> Result:
         return await trio.to_thread.run_sync(work)
     except OSError as exc:
         raise VmUnavailableError(
-            f"cannot use the trash of the pool {pool.name}",
+            f"cannot use the trash of pool {pool.name}",
             why=f"{exc.filename or pool.path}: {exc.strerror}",
             remedy="check the pool's file system, then try again",
         ) from exc

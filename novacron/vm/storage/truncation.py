@@ -26,18 +26,18 @@ _EXTENDED_L2 = 1 << 4
 
 
 async def missing_end(path: Path, *, what: str) -> str:
-    """What the qcow2 file lacks at its end; empty if it is whole."""
+    """Describe how a qcow2 file is truncated, or return an empty string."""
     extents = await qemu_img.run(
         "map", "--output=json", "-f", "qcow2", path, what=what, bounds=qemu_img.STRANGERS
     )
-    # By pattern, since the output for a very fragmented image is cut short.
+    # A regex, because the JSON output for a very fragmented image is truncated.
     stored = re.findall(r'"length": (\d+),[^}]*"data": true[^}]*"offset": (\d+)', extents)
     end = max((int(offset) + int(length) for length, offset in stored), default=0)
     lacking_bytes = end - (await trio.Path(path).stat()).st_size
     if lacking_bytes > 0:
-        return f"it lacks {lacking_bytes} bytes"
+        return f"{lacking_bytes} bytes are missing"
     if await trio.to_thread.run_sync(_last_compressed_cluster_is_cut, path):
-        return "its last compressed cluster is incomplete"
+        return "the last compressed cluster is incomplete"
     return ""
 
 

@@ -13,7 +13,6 @@ from novacron.vm.spec import Vm
 from novacron.vm.storage.formats import LARGEST
 
 THIN = MIB
-"""Bytes that a new, empty volume takes."""
 
 
 class Volume(Record):
@@ -24,19 +23,21 @@ class Volume(Record):
 
 
 def directory_of(vm_id: str) -> str:
-    """What the names of the VM's volumes begin with."""
+    """Return the VM's directory in a pool, the prefix of its volume names."""
     return f"machines/{vm_id}"
 
 
 def new_name(vm_id: str, disk_name: str, occasion: str = "") -> str:
-    """A name for a new volume of the VM. It is never reused, so whatever remembers it, such as an undo step,
-    cannot mean another volume later. The same *occasion*, such as a migration's id, gives the same name."""
+    """Return a volume name that is never reused, so that undo steps cannot hit a later volume.
+
+    The same *occasion*, such as a migration's id, gives the same name.
+    """
     suffix = hashlib.sha256(occasion.encode()).hexdigest() if occasion else secrets.token_hex(6)
     return f"{directory_of(vm_id)}/{disk_name}_{suffix[:12]}.qcow2"
 
 
 def volumes_of(vm: Vm) -> set[Volume]:
-    """The volumes that the VM's disks write to, and those of its snapshots."""
+    """Return the VM's active disk volumes and those of its snapshots."""
     found = {Volume(disk.pool, disk.file) for disk in vm.disks if disk.kind == "disk"}
     for snapshot in vm.snapshots:
         pools = {disk.id: disk.pool for disk in (snapshot.hardware or vm).disks}
@@ -45,26 +46,26 @@ def volumes_of(vm: Vm) -> set[Volume]:
 
 
 def variables_file(vm_id: str) -> str:
-    """The UEFI variables of a VM."""
+    """Return the pool-relative path of a VM's UEFI variables."""
     return f"{directory_of(vm_id)}/uefi-variables.fd"
 
 
 def check_growth(now: int, size: int) -> None:
-    """Raises VmInvalidError: *size* is less than the disk has *now*. Pure."""
+    """Raise VmInvalidError if resizing a disk from *now* to *size* bytes would shrink it."""
     if size < now:
         raise VmInvalidError(
-            "cannot make a disk smaller",
-            why=f"it has {readable(now)}, and what lies behind {readable(size)} would be lost",
+            "cannot shrink a disk",
+            why=f"the disk has {readable(now)}; data beyond {readable(size)} would be lost",
             remedy="add a smaller disk and copy the files in the guest",
         )
 
 
 def rounded(size: int, what: str) -> int:
-    """The size of a disk for which *size* bytes were asked. Raises VmInvalidError: nobody can make it."""
+    """Round a disk size up to whole MiB. Raises VmInvalidError if it is out of range."""
     if not 0 < size <= LARGEST:
         raise VmInvalidError(
             f"cannot {what}",
-            why=f"{readable(size)} are too many" if size > 0 else "it has no size",
-            remedy=f"ask for {readable(MIB)} to {readable(LARGEST)}",
+            why=f"{readable(size)} is too large" if size > 0 else "the size must be positive",
+            remedy=f"use a size from {readable(MIB)} to {readable(LARGEST)}",
         )
     return -(-size // MIB) * MIB
