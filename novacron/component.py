@@ -42,9 +42,9 @@ class Criticality(enum.StrEnum):
     CRITICAL = "critical"
     """Halt: roll back and exit 1."""
     DEGRADED = "degraded"
-    """Retry, then go on with the component's fallback; restored in the background."""
+    """Retry, then continue with the component's fallback; restored in the background."""
     WARNING = "warning"
-    """Log and go on; restored in the background."""
+    """Log and continue; restored in the background."""
 
 
 class HealthState(enum.StrEnum):
@@ -55,7 +55,7 @@ class HealthState(enum.StrEnum):
 
 
 class HealthDepth(enum.Enum):
-    """How hard to look. ``deadline`` is the seconds a check of this depth may take."""
+    """How thorough a health check is. ``deadline`` is its timeout in seconds."""
 
     SHALLOW = 0.1
     DEEP = 1.0
@@ -76,7 +76,7 @@ HEALTHY = Health(HealthState.HEALTHY)
 
 
 class ComponentState(enum.StrEnum):
-    """Where one component is in its life; the value of the ``state`` label in metrics."""
+    """A component's lifecycle state; the value of the ``state`` label in metrics."""
 
     PENDING = "pending"
     STARTING = "starting"
@@ -87,7 +87,7 @@ class ComponentState(enum.StrEnum):
     FAILED = "failed"
     """Not serving; restored in the background unless it was critical."""
     SKIPPED = "skipped"
-    """Never entered: something it requires failed first."""
+    """Never started, because a required dependency failed."""
     STOPPING = "stopping"
     STOPPED = "stopped"
 
@@ -103,13 +103,12 @@ class NodeState(enum.StrEnum):
 
 
 UndoHandler = Callable[[Mapping[str, Any]], None]
-"""Undoes one recorded effect from its JSON arguments. Runs in a worker thread, perhaps in a later
-process than the one that made the effect, perhaps twice, perhaps although the effect was never
-made: it must be harmless in all of these."""
+"""Undoes one recorded effect, given its JSON arguments. Runs in a worker thread, and must be safe
+in a later process, when repeated, and when the effect never happened."""
 
 
 class Component(ABC):
-    """One part of a node. See the module's text for how dependencies are declared."""
+    """One part of a node. See the module docstring for how dependencies are declared."""
 
     name: ClassVar[str]
     """Unique, lower case, ``[a-z][a-z0-9_]*``; the key of overrides such as ``boot.criticality``."""
@@ -119,7 +118,7 @@ class Component(ABC):
     """Seconds one attempt of :meth:`initialize` may take; extended by :class:`Progress`, capped by
     the phase's deadline."""
     stop_timeout: ClassVar[float] = 5.0
-    """Seconds :meth:`shutdown` may take before the engine goes on without it."""
+    """Seconds :meth:`shutdown` may take before the engine abandons it."""
     undo_handlers: ClassVar[Mapping[str, UndoHandler]] = {}
     """How to undo each kind of effect this component records in :class:`UndoLog`."""
 
@@ -127,25 +126,23 @@ class Component(ABC):
     """Set by the engine: this component serves, in full or on its fallback."""
 
     def preflight(self) -> None:
-        """Open what :meth:`initialize` would open, and change nothing: what ``--check`` does with each
-        component. Blocks. Called on a component that is not started, after the *preflight* of those it
-        depends on.
+        """Check that the component could start, without changing anything (``--check``). Blocks.
 
-        Raises the error that the start would end with.
+        Called on an unstarted component, after its dependencies. Raises the error of a real start.
         """
         return
 
     @abstractmethod
     async def initialize(self, nursery: trio.Nursery) -> None:
-        """Return when ready for dependents, never before.
+        """Start the component, returning only when it is ready for dependents.
 
-        *nursery* is this component's own: every task it starts lives there; it is cancelled after
-        :meth:`shutdown` has returned. A task that raises after this returned means the component
-        failed at run time. May be called again after :meth:`shutdown` (restart, restoration).
+        *nursery* holds all of the component's tasks and is cancelled after :meth:`shutdown`
+        returns. A task that raises later means a run-time failure. May be called again after
+        :meth:`shutdown`.
         """
 
     async def health_check(self, depth: HealthDepth) -> Health:
-        """Say how it goes, within ``depth.deadline`` seconds. Must not change anything."""
+        """Return the component's health within ``depth.deadline`` seconds, changing nothing."""
         return HEALTHY
 
     async def drain(self) -> None:
@@ -157,61 +154,64 @@ class Component(ABC):
 
     @abstractmethod
     async def shutdown(self) -> None:
-        """Release everything. Called exactly once for each time the component was entered, also
-        when :meth:`initialize` failed, timed out or was cancelled half-way: copes with a half-built
-        self. Runs shielded, under ``stop_timeout``."""
+        """Release all of the component's resources, shielded and under ``stop_timeout``.
+
+        Called once per start attempt, also if :meth:`initialize` failed or was cancelled half-way.
+        """
 
     async def dependency_changed(self, dependency: Component) -> None:
-        """A dependency came, went, or moved to or from its fallback at run time. Its object stays
-        the same; look at ``dependency.available``."""
+        """Handle a dependency going up, down, or to or from its fallback; see its ``available``."""
         return
 
 
 class DegradableComponent(Component):
-    """A component that can serve with less after :meth:`initialize` failed for good.
+    """A component with a reduced fallback for when :meth:`initialize` has finally failed.
 
-    While the fallback serves, the engine calls ``initialize`` again and again to restore the
-    component, and ``shutdown`` after each attempt that failed: neither may disturb the fallback.
-    Once ``initialize`` returned, the fallback is shut down.
+    While the fallback serves, the engine retries ``initialize`` and calls ``shutdown`` after each
+    failed attempt; neither may disturb the fallback. It is shut down once ``initialize`` returns.
     """
 
     @abstractmethod
     async def initialize_fallback(self, nursery: trio.Nursery) -> None:
-        """Serve dependents with less; must not need what :meth:`initialize` failed on. *nursery*
-        is the fallback's own and is cancelled after :meth:`shutdown_fallback` has returned."""
+        """Start the fallback, which must not need what :meth:`initialize` failed on.
+
+        *nursery* is the fallback's own and is cancelled after :meth:`shutdown_fallback` returns.
+        """
 
     @abstractmethod
     async def shutdown_fallback(self) -> None:
-        """Release what :meth:`initialize_fallback` took, also when that failed half-way."""
+        """Release the fallback's resources, also if its start failed half-way."""
 
 
 class PatientComponent(Component):
-    """A component that starts although something outside of the node may not be there yet. What depends
-    on it starts as well and makes do; READY waits, for as long as it takes."""
+    """A component that starts before an external dependency is available, and delays READY."""
 
     @property
     @abstractmethod
     def complete(self) -> trio.Event:
-        """Set once nothing is missing. Until then the component says through :class:`Progress` what it
-        waits for; a task of it that raises ends the boot."""
+        """Set once nothing is missing; until then the component reports via :class:`Progress`.
+
+        A task that raises meanwhile fails the boot.
+        """
 
 
 class Announcer(Component):
-    """A component that tells the outside that the node is READY."""
+    """A component that announces externally that the node is READY."""
 
     waits_for_ready: ClassVar[bool] = True
-    """False: it is also called, once more, where all has started and READY waits for a
-    :class:`PatientComponent`."""
+    """If False, it also announces while READY still waits for a :class:`PatientComponent`."""
 
     @abstractmethod
     async def announce(self) -> None:
-        """Called after the last checkpoint of the boot is durable. What it raises then fails the
-        boot, which is rolled back; :meth:`shutdown` takes the announcement back. Called again when
-        something was restored at run time: an address may be another one now."""
+        """Announce that the node is ready, once the boot's last checkpoint is durable.
+
+        An error rolls the boot back; :meth:`shutdown` withdraws the announcement. Called again
+        after a component is restored, since an address may have changed.
+        """
 
 
 class FileChange(Record):
-    """Keys whose file was found changed, by what became of the change."""
+    """The configuration keys whose files changed, by outcome."""
 
     applied: Sequence[str] = ()
     need_restart: Sequence[str] = ()
@@ -223,41 +223,44 @@ class ReloadableComponent(Component):
     reloadable_keys: ClassVar[frozenset[str]]
     """Dotted configuration keys that :meth:`reload` can apply; all others need a restart."""
     file_keys: ClassVar[Sequence[str]] = ()
-    """Keys that name a file whose content the component keeps; see :meth:`reread`."""
+    """Keys that name a file whose content the component caches; see :meth:`reread`."""
 
     @abstractmethod
     async def reload(self, settings: Any) -> None:
-        """Apply a new instance of the settings class the constructor takes. Only keys in
-        :attr:`reloadable_keys` differ. Also called while the component is down or starting, which must
-        then come up with these settings. If it raises, it is called again with the previous ones."""
+        """Apply new settings, which differ only in :attr:`reloadable_keys`.
+
+        Also called while the component is down or starting; it must then come up with them. If it
+        raises, it is called again with the previous settings.
+        """
 
     async def reread(self, key: str) -> FileChange:
-        """Compare the file of *key*, one of :attr:`file_keys`, with what is in force. Called at every
-        reload, after :meth:`reload`. Raises if the file cannot be used; its old content stays in force."""
+        """Re-read the file of *key* after each :meth:`reload`. On error the old content stays."""
         return FileChange()
 
 
 class ObservableComponent(Component):
-    """Offers figures of its own for the API's component page."""
+    """A component that reports its own statistics on the API's component page."""
 
     @abstractmethod
     def statistics(self) -> Mapping[str, Any]:
-        """A JSON-serialisable snapshot; cheap, never blocks."""
+        """Return a JSON-serialisable snapshot of statistics; cheap, never blocks."""
 
 
 class UndoLog(Protocol):
-    """Where an effect that outlives the process is recorded *before* it is made."""
+    """A write-ahead log of effects that outlive the process."""
 
     async def record(
         self, component: str, kind: str, arguments: Mapping[str, Any], *, until_stop: bool = False
     ) -> str:
-        """Durably note that effect *kind* of *component* is about to be made; returns the step's
-        id. It is undone if the boot fails before the next checkpoint or, with *until_stop*, when
-        the node dies at any time without :meth:`discharge`."""
+        """Durably record an undo step before its effect happens, and return the step's id.
+
+        It is undone if the boot fails before the next checkpoint or, with *until_stop*, if the node
+        dies at any time without :meth:`discharge`.
+        """
         ...
 
     async def discharge(self, step: str) -> None:
-        """The effect was undone, or made permanent, by the component itself."""
+        """Drop an undo step whose effect the component has itself undone or made permanent."""
         ...
 
 
@@ -265,8 +268,10 @@ class Progress(Protocol):
     """Lets a slow start show that it is alive."""
 
     def advance(self, component: str, message: str, *, extend: float = 5.0) -> None:
-        """Report progress and move the attempt's deadline to *extend* seconds from now (never past
-        the phase's deadline). Also tells systemd (EXTEND_TIMEOUT_USEC) and the live view."""
+        """Report start-up progress and extend the attempt's deadline by *extend* seconds from now.
+
+        Never past the phase's deadline. Also notifies systemd and the live view.
+        """
         ...
 
 
@@ -309,33 +314,35 @@ class NodeView(Protocol):
         ...
 
     def publish_address(self, kind: str, address: str) -> None:
-        """Called by a component once its listener is bound."""
+        """Publish the address of a component's listener once it is bound."""
         ...
 
     def components(self) -> Sequence[ComponentStatus]: ...
     def component(self, name: str) -> ComponentStatus: ...
     async def health(self, depth: HealthDepth = HealthDepth.SHALLOW) -> Mapping[str, Health]:
-        """Health of every component, by name; shallow answers may be up to 5 s old."""
+        """Return every component's health by name; shallow results may be up to 5 s old."""
         ...
 
     def degraded(self) -> Sequence[JsonObject]:
-        """The components that are degraded or down: objects with ``name``, ``why``, and where known
-        ``remedy``, ``key``, ``fallback``. Empty exactly when :attr:`state` is not degraded."""
+        """Return the components that are degraded or down; empty unless the node is degraded.
+
+        Each has ``name``, ``why`` and, if known, ``remedy``, ``key`` and ``fallback``.
+        """
         ...
 
     def warnings(self) -> Sequence[str]: ...
     def warn(self, message: str) -> None:
-        """Add a sentence to the summary, the report and ``status`` (does not degrade the node)."""
+        """Add a warning to the summary, the report and ``status``, without degrading the node."""
         ...
 
     def withdraw_warning(self, message: str) -> None:
-        """Take back a sentence of :meth:`warn` whose cause has ended; harmless if it is not there."""
+        """Remove a warning added by :meth:`warn`, if present."""
         ...
 
     def report(self) -> JsonObject:
-        """The boot report so far; see ``docs/reference/boot-report.md``."""
+        """Return the boot report so far; see ``docs/reference/boot-report.md``."""
         ...
 
     def alive(self) -> bool:
-        """Liveness: the event loop turns and no critical component is down."""
+        """Return whether the event loop is running and no critical component is down."""
         ...

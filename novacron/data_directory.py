@@ -1,4 +1,4 @@
-"""Where everything a node keeps lies, named once."""
+"""The layout of a node's data directory."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from novacron.record import Record
 
 
 class DataDirectory(Record):
-    """The node's data directory. Only the two quarantines touch the disk."""
+    """Paths in the node's data directory. Only the quarantine methods touch the disk."""
 
     root: Path
 
@@ -35,7 +35,7 @@ class DataDirectory(Record):
 
     @property
     def alerts(self) -> Path:
-        """The alerts that are pending or firing, and what their receivers have got."""
+        """The pending and firing alerts, and what was delivered to their receivers."""
         return self.root / "alerts.json"
 
     @property
@@ -66,12 +66,12 @@ class DataDirectory(Record):
 
     @property
     def state(self) -> Path:
-        """This node's copy of the cluster's shared state."""
+        """This node's replica of the cluster state."""
         return self.root / "state"
 
     @property
     def voter_list(self) -> Path:
-        """Proof that this node has belonged to a shared state. It is backed up with the certificates."""
+        """Proof that this node has been a cluster state member; backed up with the certificates."""
         return self.pki / "voters.json"
 
     @property
@@ -88,11 +88,7 @@ class DataDirectory(Record):
         return self.root / "quarantine"
 
     def quarantine(self, path: Path) -> Path:
-        """Move an unreadable *path* aside, never overwriting, and return where it lies now.
-
-        Raises:
-          OSError: the move failed; *path* is untouched.
-        """
+        """Move an unreadable *path* into quarantine and return its new path. Raises OSError."""
         target = self._quarantine_place(path)
         os.rename(path, target)
         fsync_directory(self.quarantine_area)
@@ -100,11 +96,7 @@ class DataDirectory(Record):
         return target
 
     def quarantine_copy(self, path: Path) -> Path:
-        """Like :meth:`quarantine` for a file whose readable part is still needed where it is.
-
-        Raises:
-          OSError: the copy failed.
-        """
+        """Copy a partly readable file into quarantine and return the copy's path. Raises OSError."""
         target = self._quarantine_place(path)
         write_durably(target, path.read_bytes())
         return target

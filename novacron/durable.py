@@ -30,8 +30,7 @@ def write_durably(path: Path, data: bytes, *, mode: int = 0o600) -> None:
 
 
 def write_atomically(path: Path, data: bytes, *, mode: int = 0o600) -> None:
-    """Like :func:`write_durably` for a file that means nothing after a power cut, such as one that
-    names a running process: readers see the old content or the new, and no disk is waited for."""
+    """Replace *path* atomically but without fsync, for files that a power cut makes obsolete."""
     _replace(path, data, mode, sync=False)
 
 
@@ -55,11 +54,9 @@ def _replace(path: Path, data: bytes, mode: int, *, sync: bool) -> None:
 
 
 def make_directory(path: Path, mode: int = 0o700) -> None:
-    """Make the directory *path* with *mode*, unless it is there, and those missing above it so that
-    nobody but their owner writes to them. ``mkdir(parents=True)`` would leave that to the umask.
+    """Create directory *path* with *mode* unless it exists. Raises OSError.
 
-    Raises:
-      OSError: one cannot be made, or something else is in its place.
+    Missing parents get mode 0755; ``mkdir(parents=True)`` would leave that to the umask.
     """
     if not path.parent.exists():
         make_directory(path.parent, 0o755)
@@ -71,9 +68,9 @@ def make_directory(path: Path, mode: int = 0o700) -> None:
 
 
 def dangling_link(path: Path) -> str:
-    """If *path* or a directory above it is a symbolic link to nothing, a clause that says so; else empty.
+    """Describe a dangling symbolic link at or above *path*, or return an empty string.
 
-    The kernel reports one as "File exists" or "No such file", and `ls` shows it, so both mislead.
+    The kernel's "File exists" or "No such file" would mislead.
     """
     for place in (path, *path.parents):
         if os.path.islink(place):
@@ -87,7 +84,7 @@ def dangling_link(path: Path) -> str:
 
 
 def refuse_dangling_link(path: Path) -> None:
-    """Raises FileExistsError with the clause of :func:`dangling_link`, if there is one."""
+    """Raise FileExistsError if *path* or a parent is a dangling symbolic link."""
     if why := dangling_link(path):
         raise FileExistsError(errno.EEXIST, why, str(path))
 
@@ -109,11 +106,7 @@ def remove_durably(path: Path) -> None:
 
 
 def check_directory(directory: Path) -> None:
-    """Whether files could be made in *directory*, which may have to be made itself. Changes nothing.
-
-    Raises:
-      OSError: what would keep it from that, with the place as its ``filename``.
-    """
+    """Raise OSError, naming the path at fault, unless files could be created in *directory*."""
     refuse_dangling_link(directory)
     place = next(path for path in (directory, *directory.parents) if path.exists())
     code = 0
@@ -126,9 +119,9 @@ def check_directory(directory: Path) -> None:
 
 
 def remove_leftovers(directory: Path) -> None:
-    """Remove the temporary files that writers killed half-way left in *directory*, if it is there.
+    """Remove the temporary files of killed writers from *directory*, ignoring errors.
 
-    Nobody else may be writing in it. What cannot be removed stays: it disturbs nobody.
+    No other writer may be active in it.
     """
     with contextlib.suppress(OSError):
         for name in os.listdir(directory):
@@ -138,7 +131,7 @@ def remove_leftovers(directory: Path) -> None:
 
 
 def _is_temporary(name: str) -> bool:
-    """Whether :func:`_replace` makes such names: ``.<name>.<eight hex digits>.tmp``."""
+    """Return whether *name* is a temporary file name: ``.<name>.<eight hex digits>.tmp``."""
     head, _, random = name.removesuffix(".tmp").rpartition(".")
     return (
         head[:1] == "."

@@ -13,7 +13,7 @@ from typing import ClassVar
 
 
 class NovaCronError(Exception):
-    """Root of the taxonomy; carries what an operator needs at three in the morning.
+    """The base of all NovaCron errors: what failed, why, and what to do.
 
     Args:
       what: What failed, one clause, no trailing full stop ("cannot listen on 127.0.0.1:7400").
@@ -21,7 +21,7 @@ class NovaCronError(Exception):
       remedy: What to do about it, imperative ("stop that process or set api.port").
       key: The configuration key concerned, dotted ("api.port").
 
-    No argument may hold a secret: all four reach logs, reports and API answers.
+    No argument may hold a secret: all four reach logs, reports and API responses.
     """
 
     code: ClassVar[str] = "novacron.error"
@@ -59,13 +59,13 @@ class TransientError(NovaCronError):
 
 
 class UnansweredError(TransientError):
-    """Look before a retry: no answer came, and a change may have been made."""
+    """No response came, so the change may have been applied: check before retrying."""
 
     code = "novacron.unanswered"
 
 
 class UnavailableError(NovaCronError):
-    """Degrade: the thing is not there on this machine or at this time."""
+    """The resource is unavailable on this host or at this time: degrade."""
 
     code = "novacron.unavailable"
 
@@ -83,13 +83,13 @@ class DeniedError(NovaCronError):
 
 
 class NotFoundError(NovaCronError):
-    """The named thing does not exist."""
+    """The named resource does not exist."""
 
     code = "novacron.not_found"
 
 
 class ConflictError(NovaCronError):
-    """The state changed under the caller, or somebody else holds the thing."""
+    """The state changed concurrently, or the resource is in use."""
 
     code = "novacron.conflict"
 
@@ -101,13 +101,13 @@ class LimitError(NovaCronError):
 
 
 class LocalProtocolError(NovaCronError):
-    """Our bug: we were about to say something the protocol forbids."""
+    """A local bug: this side was about to violate the protocol."""
 
     code = "novacron.local_protocol"
 
 
 class RemoteProtocolError(NovaCronError):
-    """Drop the peer: it said something the protocol forbids."""
+    """The peer violated the protocol: disconnect it."""
 
     code = "novacron.remote_protocol"
 
@@ -116,55 +116,55 @@ class RemoteProtocolError(NovaCronError):
 
 
 class ConfigError(NovaCronError):
-    """In the configuration."""
+    """An error in the configuration."""
 
     code = "config"
 
 
 class BootError(NovaCronError):
-    """In the boot engine."""
+    """An error in the boot engine."""
 
     code = "boot"
 
 
 class EnvironmentProbeError(NovaCronError):
-    """While finding out what machine this is."""
+    """An error while probing the host's environment."""
 
     code = "environment"
 
 
 class SecurityError(NovaCronError):
-    """In secrets, certificates, tokens or the audit log."""
+    """An error in secrets, certificates, tokens or the audit log."""
 
     code = "security"
 
 
 class DatabaseError(NovaCronError):
-    """In the database."""
+    """A database error."""
 
     code = "database"
 
 
 class CacheError(NovaCronError):
-    """In the cache."""
+    """A cache error."""
 
     code = "cache"
 
 
 class NetworkError(NovaCronError):
-    """In listeners and peer sessions."""
+    """An error in listeners or peer sessions."""
 
     code = "network"
 
 
 class DwcpError(NovaCronError):
-    """In moving data between nodes."""
+    """An error in a data transfer between nodes."""
 
     code = "dwcp"
 
 
 class ApiError(NovaCronError):
-    """In the REST interface."""
+    """An error in the REST API."""
 
     code = "api"
 
@@ -181,12 +181,12 @@ class RateLimitedError(ApiError, LimitError):
 
 
 class MonitoringError(NovaCronError):
-    """In metrics."""
+    """An error in metrics or monitoring."""
 
     code = "monitoring"
 
 
 class NativeError(NovaCronError):
-    """In the C extension."""
+    """An error in the C extension."""
 
     code = "native"

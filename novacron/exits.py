@@ -7,7 +7,7 @@ from typing import Final
 OK: Final = 0
 """Stopped cleanly."""
 FAILED: Final = 1
-"""The boot failed and was rolled back, or the node could not go on."""
+"""The boot failed and was rolled back, or the node could not continue."""
 USAGE: Final = 2
 DEGRADED: Final = 3
 """Only where asked for: ``--exit-when-ready``."""

@@ -1,7 +1,4 @@
-"""What an installed host has: the service's user, its data directory and its administrators' group.
-
-The units in ``configs/systemd`` name the same.
-"""
+"""Users, groups and paths of an installed host. They must match the units in ``configs/systemd``."""
 
 from __future__ import annotations
 
@@ -19,18 +16,17 @@ UNIT_DIRECTORIES = ("/etc/systemd/system", "/usr/lib/systemd/system", "/lib/syst
 
 
 def is_installed() -> bool:
-    """Whether this host has ``novacron.service``."""
+    """Return whether this host has ``novacron.service``."""
     return any(os.path.exists(f"{directory}/novacron.service") for directory in UNIT_DIRECTORIES)
 
 
 def is_service_directory(root: Path) -> bool:
-    """Whether *root* is the data directory of this host's ``novacron.service``."""
+    """Return whether *root* is the data directory of this host's ``novacron.service``."""
     return is_installed() and os.path.realpath(root) == os.path.realpath(DATA_DIRECTORY)
 
 
 def owner_of(root: Path) -> int | None:
-    """The uid of the node on the data directory *root*. Before the service's first start, that is
-    the service's user. None where nobody can tell."""
+    """Return the uid owning *root* (the service's user before its first start); None if unknown."""
     try:
         return os.stat(root).st_uid
     except OSError:
@@ -45,5 +41,5 @@ def owner_of(root: Path) -> int | None:
 
 
 def start_command(root: Path) -> str:
-    """The command that starts the node on the data directory *root*."""
+    """Return the command that starts the node on the data directory *root*."""
     return "sudo systemctl start novacron" if is_service_directory(root) else "novacron boot"

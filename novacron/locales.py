@@ -16,11 +16,11 @@ from io import TextIOWrapper
 _ERRORS = "novacron.file_name"
 
 typed_encoding = "utf-8"
-"""Of the locale of whoever typed the command; the admin service sets it to its caller's."""
+"""The encoding of the caller's locale; the admin service sets it for each caller."""
 
 
 def adapt() -> None:
-    """Call first in a process: in a locale that is not UTF-8 it starts anew in Python's UTF-8 mode."""
+    """Re-execute in Python's UTF-8 mode unless the locale is UTF-8. Call first in a process."""
     if "utf8" in sys._xoptions:
         import locale
 
@@ -32,8 +32,7 @@ def adapt() -> None:
 
 
 def set_up_output(encoding: str) -> None:
-    """Serve a caller whose locale has *encoding*. Like ``ls``, a pipe gets a name's exact bytes and a
-    terminal what it can show."""
+    """Configure stdout and stderr: raw file name bytes for a pipe, *encoding* for a terminal."""
     global typed_encoding
     typed_encoding = encoding
     codecs.register_error(_ERRORS, _unencodable)
@@ -45,8 +44,7 @@ def set_up_output(encoding: str) -> None:
 
 
 def existing_path(path: str) -> str:
-    """*path* from a configuration file. Earlier releases spelled it in the locale's encoding: a file or
-    directory that exists only in that spelling is the one that is meant."""
+    """Return *path*, or its locale-encoded form from earlier releases if only that exists."""
     if path.isascii() or os.path.lexists(path):
         return path
     import locale
@@ -59,28 +57,28 @@ def existing_path(path: str) -> str:
 
 
 def is_utf8(name: str) -> bool:
-    """Whether *name* can stand in JSON for a node, or in a message between nodes."""
+    """Return whether *name* is valid UTF-8, and so can be sent as JSON."""
     return not any("\ud800" <= character <= "\udfff" for character in name)
 
 
 def is_printable(character: str) -> bool:
-    """As :meth:`str.isprintable`, and the bytes of a file name that steer no terminal."""
+    """Return whether a character, or an escaped file name byte, is safe to print."""
     return character.isprintable() or "\udca0" <= character <= "\udcff"
 
 
 def escaped(name: str) -> str:
-    r"""*name* as text, with ``\xfc`` for a byte that is not UTF-8."""
+    r"""Return *name* as text, with ``\xfc`` for a byte that is not UTF-8."""
     return name.encode(errors="surrogateescape").decode(errors="backslashreplace")
 
 
 def typed_text(argument: str) -> str:
-    """An argument that is text and no file name. Raises ValueError: it is in no known encoding."""
+    """Decode a text argument from the caller's locale. Raises ValueError if it is invalid."""
     if is_utf8(argument):
         return argument
     try:
         return argument.encode(errors="surrogateescape").decode(typed_encoding)
     except UnicodeError:
-        raise ValueError(f"it is not text in this locale's encoding, {typed_encoding}") from None
+        raise ValueError(f"not valid text in this locale's encoding, {typed_encoding}") from None
 
 
 def _unencodable(error: UnicodeError) -> tuple[bytes, int]:

@@ -1,4 +1,4 @@
-"""One node per data directory, held by the kernel so that no crash leaves it locked."""
+"""The lock that allows one node per data directory. The kernel releases it after a crash."""
 
 from __future__ import annotations
 
@@ -37,10 +37,7 @@ class DataDirectoryLock:
     """
 
     def __init__(self, data: DataDirectory, boot_id: str) -> None:
-        """Raises:
-        DataDirectoryBusyError: another process holds it.
-        DataDirectoryUnusableError: it cannot be made or written.
-        """
+        """Take the lock. Raises DataDirectoryBusyError or DataDirectoryUnusableError."""
         self._path = data.lock
         try:
             for directory in (data.root, data.boot):
@@ -55,10 +52,10 @@ class DataDirectoryLock:
             os.close(self._descriptor)
             raise DataDirectoryBusyError(
                 f"the data directory {data.root} is in use",
-                why=f"another node runs on it ({holder})",
+                why=f"another node holds the lock ({holder})",
                 remedy="stop the service first: sudo systemctl stop novacron"
                 if is_service_directory(data.root)
-                else "stop that node first, or give this one a data directory of its own",
+                else "stop that node first, or use a separate data directory",
                 key="system.data_dir",
             ) from exc
         except OSError as exc:
@@ -66,7 +63,7 @@ class DataDirectoryLock:
             raise DataDirectoryUnusableError(
                 f"the data directory {data.root} cannot be locked",
                 why=exc.strerror or str(exc),
-                remedy="set system.data_dir to a directory on a file system that has locks",
+                remedy="set system.data_dir to a directory on a file system that supports locks",
                 key="system.data_dir",
             ) from exc
         try:
@@ -84,10 +81,9 @@ class DataDirectoryLock:
 
 
 def check_owner(data: DataDirectory) -> None:
-    """Keep a node off the data directory of another user's node, which could not read its files.
+    """Refuse to boot on another user's data directory, whose node could not read our files.
 
-    Raises:
-      DataDirectoryUnusableError: the directory is the service's, or root would take over a user's.
+    Raises DataDirectoryUnusableError.
     """
     user = os.geteuid()
     if is_service_directory(data.root) and (owner_of(data.root) or user) != user:
@@ -101,18 +97,14 @@ def check_owner(data: DataDirectory) -> None:
     if user == 0 and (owner := owner_of(data.secrets)):
         raise DataDirectoryUnusableError(
             f"refusing to boot on {data.root} as root",
-            why=f"the node there belongs to {_user(owner)}, who could not read what root writes",
-            remedy="boot as that user, or give the directory to root (chown -R)",
+            why=f"the directory belongs to {_user(owner)}, who could not read files that root writes",
+            remedy="boot as that user, or change the directory's owner to root (chown -R)",
             key="system.data_dir",
         )
 
 
 def check_usable(data: DataDirectory) -> None:
-    """Whether a node could make what it needs in *data*, or find it there. Changes nothing.
-
-    Raises:
-      DataDirectoryUnusableError: as the lock of a boot would.
-    """
+    """Raise DataDirectoryUnusableError unless a node could use *data*. Changes nothing."""
     try:
         for directory in (data.root, data.boot):
             check_directory(directory)
@@ -121,37 +113,37 @@ def check_usable(data: DataDirectory) -> None:
 
 
 def _make_durably(directory: Path) -> None:
-    """A power cut must not take the undo journal's directory and leave the effects elsewhere."""
+    """Create a directory durably, so that a power cut cannot lose the undo journal."""
     if not directory.is_dir():
         make_directory(directory)
         fsync_directory(directory.parent)
 
 
 def _unusable(root: Path, exc: OSError) -> DataDirectoryUnusableError:
-    """The operator's error for *exc*, met at the first touch of the data directory."""
+    """Translate an OSError from the first access to the data directory for the operator."""
     place = Path(os.fsdecode(exc.filename)) if exc.filename else root
     why = f"{exc.strerror or exc} ({place})"
-    remedy = "set system.data_dir to a directory that can be written"
+    remedy = "set system.data_dir to a writable directory"
     if link := dangling_link(place):
         why, remedy = link, DANGLING_LINK_REMEDY
     elif exc.errno in (errno.EACCES, errno.EPERM):
         why = f"permission denied to {_user(os.geteuid())} at {place}; {who_may(place)}"
-        remedy = f"{who_should(root)}, or set system.data_dir to one of its own"
+        remedy = f"{who_should(root)}, or set system.data_dir to a directory that this user owns"
     elif exc.errno in (errno.EEXIST, errno.ENOTDIR):
         taken = next((path for path in (place, *place.parents) if os.path.lexists(path)), place)
-        why = f"{taken} is there and is not a directory"
-        remedy = "move it away, or set system.data_dir to a directory"
+        why = f"{taken} exists and is not a directory"
+        remedy = "move that file aside, or set system.data_dir to a directory"
     elif exc.errno == errno.EISDIR:
-        why = f"{place} is a directory, and should be a file of the node's"
-        remedy = "move it away"
+        why = f"{place} is a directory, but should be a file"
+        remedy = "move that directory aside"
     elif exc.errno == errno.EROFS:
-        why = "its file system is mounted read-only"
+        why = "the file system is mounted read-only"
         remedy = (
-            "mount it writable (the kernel makes it read-only after a disk error: see dmesg), or "
+            "remount it read-write (a disk error makes it read-only: see dmesg), or "
             "set system.data_dir to another file system"
         )
     elif exc.errno in (errno.ENOSPC, errno.EDQUOT):
-        why = "the quota is used up" if exc.errno == errno.EDQUOT else "its file system is full"
+        why = "disk quota exceeded" if exc.errno == errno.EDQUOT else "the file system is full"
         remedy = "free some space there, or set system.data_dir to a larger file system"
     return DataDirectoryUnusableError(
         f"the data directory {root} cannot be used", why=why, remedy=remedy, key="system.data_dir"
@@ -159,7 +151,7 @@ def _unusable(root: Path, exc: OSError) -> DataDirectoryUnusableError:
 
 
 def who_may(path: Path) -> str:
-    """Owner and mode of *path*, or of the nearest directory above that can be looked at."""
+    """Describe the owner and mode of *path*, or of its nearest accessible parent."""
     for place in (path, *path.parents):
         try:
             found = place.stat()
@@ -167,21 +159,20 @@ def who_may(path: Path) -> str:
             continue
         mode = stat.S_IMODE(found.st_mode)
         return f"{place} belongs to {_user(found.st_uid)} and has mode {mode:04o}"
-    return "its owner cannot be seen"
+    return "the owner is unknown"
 
 
 def who_should(root: Path) -> str:
-    """The remedy that lets this process use the data directory *root*: never another owner for what lies above it,
-    which may be ``/``."""
+    """Return the remedy for a permission error on *root*; it never suggests chown of a parent."""
     user = _user(os.geteuid())
     if os.path.lexists(root):
-        return f"run the node as the owner, give the directory to {user} (chown -R)"
+        return f"run the node as the owner, change the directory's owner to {user} (chown -R)"
     name = user.removeprefix("user ")
-    return f"make the directory for {user}, as root: “install -d -m 700 -o {name} {root}”"
+    return f"create the directory for {user}, as root: “install -d -m 700 -o {name} {root}”"
 
 
 def _user(number: int) -> str:
-    import pwd  # Only a failure pays for it.
+    import pwd  # Only needed after a failure.
 
     try:
         return f"user {pwd.getpwuid(number).pw_name}"
@@ -194,4 +185,4 @@ def _holder(path: Path) -> str:
         owner = json.loads(path.read_bytes())
         return f"pid {int(owner['pid'])}, boot {owner['boot_id']}"
     except (OSError, ValueError, KeyError, TypeError):
-        return "its process id is unknown"
+        return "pid unknown"

@@ -1,10 +1,9 @@
-"""Cheap metric handles that every layer may use; who exports them is nobody's business here.
+"""Cheap metric handles that every layer may use, independent of any exporter.
 
-A handle costs a dict update. The monitoring component reads :func:`collect` when it is scraped and
-turns families into Prometheus exposition; without it the numbers just sit here. Names follow
-Prometheus conventions (``novacron_…_total``, base units). All calls are made from the Trio thread
-or are single dict operations, so there is no lock. The handles of prometheus_client would cost every boot
-10 ms of import, OpenTelemetry's a multiple of that.
+A handle costs a dict update; the monitoring component reads :func:`collect` at each scrape. Names
+follow Prometheus conventions (``novacron_…_total``, base units). All calls come from the Trio
+thread or are single dict operations, so there is no lock. Importing prometheus_client would cost
+every boot 10 ms, and OpenTelemetry several times that.
 """
 
 from __future__ import annotations
@@ -43,7 +42,7 @@ class Family:
 
 
 class Counter(Family):
-    """Only ever grows."""
+    """A metric that only increases."""
 
     kind = "counter"
 
@@ -67,7 +66,7 @@ class Gauge(Family):
         self.values[self._check(labels)] = value
 
     def add(self, by: float, *labels: str) -> None:
-        """For a sum that several parts contribute to; each takes back what it added."""
+        """Add *by* to the gauge; each contributor later subtracts what it added."""
         key = self._check(labels)
         self.values[key] = self.values.get(key, 0.0) + by
 
@@ -101,5 +100,5 @@ _families: dict[str, Family] = {}
 
 
 def collect() -> Iterator[Family]:
-    """Every family defined so far, in definition order."""
+    """Yield every metric family defined so far, in definition order."""
     yield from list(_families.values())

@@ -5,15 +5,14 @@ from __future__ import annotations
 from collections import OrderedDict
 
 CAPACITY = 10_000
-"""Buckets kept. A client that is forgotten starts with a full one, so forgetting the one that was
-quiet for longest gives nobody more than ``burst`` extra; 10,000 take about 2 MiB."""
+"""An evicted client starts with a full bucket, so gains at most ``burst``; 10,000 take 2 MiB."""
 BURST_SECONDS = 0.05
-"""The default burst, as time at the bucket's rate: less would cost throughput where timers are coarse,
-more would be felt by others on the line."""
+"""The default burst, as time at the bucket's rate: less would cost throughput with coarse timers,
+more would disturb other traffic."""
 
 
 class Bucket:
-    """Starts full, and refills with *rate* tokens a second up to *burst*. A rate of 0 is no limit."""
+    """A token bucket that starts full and refills at *rate* per second. Rate 0 is unlimited."""
 
     __slots__ = ("_at", "_tokens", "burst", "rate")
 
@@ -23,30 +22,29 @@ class Bucket:
         self._at = now
 
     def wait(self, now: float, amount: float = 0) -> float:
-        """Seconds until the bucket holds *amount* tokens; by default, until it is out of debt."""
+        """Return the seconds until the bucket holds *amount* tokens, or by default is out of debt."""
         self._tokens = min(self.burst, self._tokens + max(0.0, now - self._at) * self.rate)
         self._at = now
         return max(0.0, (amount - self._tokens) / self.rate) if self.rate else 0.0
 
     def take(self, amount: float, now: float) -> float:
-        """Take *amount*, or give it back if negative; returns the seconds to wait before using it.
-        The bucket may go into debt: any amount passes, and the next one waits the longer."""
+        """Take *amount* tokens (or return them), possibly on debt; return the seconds to wait."""
         wait = self.wait(now)
         if self.rate:
             self._tokens -= amount
         return wait
 
     def change(self, rate: float, now: float) -> None:
-        """Set another rate, with its default burst."""
+        """Set the refill rate, and reset the burst to its default."""
         if wait := self.wait(now):
-            # A debt keeps its duration: one made at a high rate is not paid off at a low one.
+            # Preserve a debt's duration, so that a high-rate debt is not repaid at a low rate.
             self._tokens = -wait * rate
         self.rate, self.burst = rate, rate * BURST_SECONDS
         self._tokens = min(self._tokens, self.burst)
 
 
 class Buckets:
-    """One :class:`Bucket` for each key. They never go into debt: a call that has to wait is refused."""
+    """One token :class:`Bucket` per key. No debt: a call that would have to wait is refused."""
 
     def __init__(self, rate: float, burst: int, capacity: int = CAPACITY) -> None:
         self.rate = rate
@@ -59,9 +57,9 @@ class Buckets:
         return len(self._buckets)
 
     def take(self, key: str, now: float, cost: float = 1.0) -> float:
-        """Take *cost* tokens; 0.0 when they were there, else the seconds until they are.
+        """Take *cost* tokens and return 0.0, or else return the seconds until they are available.
 
-        *cost* above ``burst`` is taken as ``burst``: a call that could never pass would be a ban.
+        *cost* is capped at ``burst``, so that every call can eventually pass.
         """
         cost = min(cost, float(self.burst))
         bucket = self._buckets.pop(key, None) or Bucket(self.rate, now, self.burst)
@@ -75,14 +73,13 @@ class Buckets:
         return wait
 
     def adjust(self, rate: float, burst: int) -> None:
-        """New limits from now on; what callers have saved up is capped at the new burst."""
+        """Set the rate and burst of all buckets; saved tokens are capped at the new burst."""
         self.rate = rate
         self.burst = burst
 
 
 def address_key(host: str) -> str:
-    """The bucket of a caller known by address alone. An IPv6 client has a whole /64 to call from,
-    so the first four groups are the client."""
+    """Return the rate-limit key for a client address. An IPv6 /64 counts as one client."""
     if ":" not in host:
         return f"address {host}"
     import ipaddress

@@ -1,8 +1,7 @@
 """Immutable values with named fields, for modules that every boot imports.
 
-:class:`typing.NamedTuple` compiles source text for each class: 0.14 ms, and a boot defines fifty of
-them, 2 % of its time to READY. This makes the same kind of tuple without compiling anything, and
-takes a little longer for each instance.
+:class:`typing.NamedTuple` compiles source text for each class: 0.14 ms, and a boot defines fifty, 2
+% of its time to READY. Record compiles nothing, but takes a little longer per instance.
 """
 
 from __future__ import annotations
@@ -14,10 +13,9 @@ from typing import Any, ClassVar, NoReturn, Self, dataclass_transform
 
 @dataclass_transform(frozen_default=True)
 class Record(tuple[Any, ...]):
-    """A tuple whose annotated fields have names, in order; a value given in the class is a default.
-    What is annotated ``ClassVar`` is no field.
+    """A named tuple whose fields are its annotations, except ``ClassVar``; values are defaults.
 
-    Raises TypeError when made without a field that has no default, or with one it does not have.
+    Raises TypeError for a missing or unknown field.
     """
 
     __slots__ = ()
@@ -50,28 +48,25 @@ class Record(tuple[Any, ...]):
             elif name in cls._defaults:
                 found.append(cls._defaults[name])
             else:
-                raise TypeError(f"{cls.__name__} needs {name}")
+                raise TypeError(f"{cls.__name__} is missing the field {name}")
         if named or len(found) != len(cls._fields):
-            raise TypeError(f"{cls.__name__} takes {', '.join(cls._fields)}")
+            raise TypeError(f"{cls.__name__} only has the fields {', '.join(cls._fields)}")
         return found
 
     @classmethod
     def _read(cls, values: Mapping[str, Any]) -> Self:
-        """One of what another release has sent or stored: fields that only that one has are ignored.
-
-        Raises TypeError: a field without a default is missing.
-        """
+        """Build a record from another release's data, ignoring unknown fields. Raises TypeError."""
         return cls(**{name: values[name] for name in cls._fields if name in values})
 
     def __setattr__(self, name: str, value: object) -> NoReturn:
         raise AttributeError(f"{type(self).__name__} is immutable")
 
     def _replace(self, **changes: Any) -> Self:
-        """A copy with other values for the fields named in *changes*."""
+        """Return a copy with the fields in *changes* replaced."""
         return type(self)(**{**self._asdict(), **changes})
 
     def _asdict(self) -> dict[str, Any]:
-        """The fields by name."""
+        """Return the fields by name."""
         return dict(zip(self._fields, self, strict=True))
 
     def __repr__(self) -> str:

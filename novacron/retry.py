@@ -8,9 +8,7 @@ from collections.abc import Callable
 class RetryPolicy:
     """Delays of ``delay * factor**n``, at most ``max_delay`` seconds, each varied by ``jitter``.
 
-    ``attempts`` counts the first try. After ``reset_after`` seconds of healthy running the next
-    delay is ``delay`` again: a back-off that never forgets punishes a component for last month's
-    outage.
+    ``attempts`` includes the first try. The back-off resets after ``reset_after`` healthy seconds.
     """
 
     __slots__ = ("attempts", "delay", "factor", "jitter", "max_delay", "reset_after")
@@ -32,20 +30,18 @@ class RetryPolicy:
         self.reset_after = reset_after
 
     def nominal(self, failures: int) -> float:
-        """The delay after that many failures in a row (1 or more), before jitter, in seconds."""
+        """Return the delay in seconds after *failures* consecutive failures (1 or more),
+        unjittered."""
         # The exponent is capped: 2**1024 overflows a float, and no delay ever grows that far.
         return min(self.max_delay, self.delay * self.factor ** min(failures - 1, 64))
 
     def schedule(self) -> list[float]:
-        """The nominal delays between the attempts of one start."""
+        """Return the nominal delays between the attempts of one start."""
         return [self.nominal(n) for n in range(1, self.attempts)]
 
 
 class Backoff:
-    """One component's memory of its failures.
-
-    *random* returns a number in [0, 1).
-    """
+    """One component's back-off state. *random* returns a number in [0, 1)."""
 
     __slots__ = ("_random", "failures", "policy", "ready_at")
 

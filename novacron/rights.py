@@ -1,11 +1,11 @@
-"""Whose rights a command uses: the node's for the data directory, the caller's for files they name.
+"""Switches a command's privileges: the node's for the data directory, else the caller's.
 
-Root never opens a path that the node's user controls. It would follow links planted there, and leave
-files that the node cannot read. So a command that starts as root changes its real and effective ids
-back and forth. Only the saved uid stays 0, and a program that the command starts does not inherit it.
+Root never opens a path that the node's user controls: it would follow planted links, and leave
+files that the node cannot read. So a command that starts as root switches its real and effective
+ids. Only the saved uid stays 0, and child programs do not inherit it.
 
-Outside :func:`acting_for` nothing here changes any id. Ids belong to the whole process, so no other
-thread may open files meanwhile.
+Ids change only inside :func:`acting_for`. They are process-wide, so no other thread may open files
+meanwhile.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ class User(Record):
 
 
 class Parties(Record):
-    """The users that one command works for."""
+    """The users whose privileges one command may use."""
 
     caller: User
     node: User
@@ -43,7 +43,7 @@ def current_user() -> User:
 
 
 def user_with(uid: int, fallback_gid: int) -> User:
-    """User *uid* with the groups of a login, or with *fallback_gid* if there is no such account."""
+    """Return user *uid* with its login groups, or *fallback_gid* if it has no account."""
     import pwd
 
     try:
@@ -54,12 +54,12 @@ def user_with(uid: int, fallback_gid: int) -> User:
 
 
 def caller_uid() -> int:
-    """Who gave the command, whichever rights it uses at the moment."""
+    """Return the uid of the user who ran the command, whatever the current privileges."""
     return os.geteuid() if _parties is None else _parties.caller.uid
 
 
 def caller_name() -> str:
-    """The caller for the audit log and, behind sudo, the person who called that."""
+    """Return the caller's name for the audit log, including the user who invoked sudo."""
     import pwd
 
     try:
@@ -71,18 +71,18 @@ def caller_name() -> str:
 
 
 def is_acting() -> bool:
-    """Whether this process can change between the caller's and the node's rights."""
+    """Return whether this process can switch between the caller's and the node's privileges."""
     return _parties is not None
 
 
 def is_standing_in() -> bool:
-    """Whether this process has the node's rights at the moment, for a caller who is somebody else."""
+    """Return whether this process currently runs as the node's user for a different caller."""
     return _parties is not None and _parties.caller.uid != _parties.node.uid == os.geteuid()
 
 
 @contextmanager
 def acting_for(parties: Parties) -> Iterator[None]:
-    """Run the block with the caller's rights, and let it change to the node's. Needs root."""
+    """Run the block as the caller, allowing switches to the node's user. Needs root."""
     global _parties
     before, _parties = _parties, parties
     try:
@@ -105,26 +105,24 @@ def as_root() -> AbstractContextManager[None]:
 
 
 def reading(path: str | os.PathLike[str]) -> AbstractContextManager[None]:
-    """The rights to read *path*, which the caller named.
+    """Switch to the user who should read the caller-supplied *path*.
 
-    They are the caller's, unless the node's user controls the path or alone can read it, as with a
-    configuration file that is closed to others.
+    That is the caller, unless the node's user controls the path or alone can read it.
     """
     if _parties is None:
         return _as(None)
     caller, node, sudo_user = _parties.caller, _parties.node, _parties.sudo_user
     if belongs_to_node(path):
         return _as(node)
-    # A home on NFS is closed to root, and open to the person behind sudo.
+    # An NFS home directory is closed to root, but open to the user who invoked sudo.
     able = (user for user in (caller, sudo_user, node) if user and may(user, path, os.R_OK))
     return _as(next(able, caller))
 
 
 def writing(path: str | os.PathLike[str]) -> AbstractContextManager[None]:
-    """The rights to create *path*, which the caller named.
+    """Switch to the user who should create the caller-supplied *path*.
 
-    The file becomes the node's inside the node's directories. Elsewhere it becomes the caller's, or
-    that of the person behind sudo if they could have created it themselves.
+    That is the node's user in its directories; elsewhere the sudo user if able, or the caller.
     """
     if _parties is None:
         return _as(None)
@@ -137,8 +135,7 @@ def writing(path: str | os.PathLike[str]) -> AbstractContextManager[None]:
 
 
 def belongs_to_node(path: str | os.PathLike[str]) -> bool:
-    """Whether *path* leads through a directory or a link of the node's user, who then decides where
-    it ends."""
+    """Return whether *path* passes through a directory or link that the node's user owns."""
     if _parties is None or _parties.node.uid == _parties.caller.uid:
         return False
     with as_caller(), suppress(OSError):
@@ -161,7 +158,7 @@ def _leads_through(path: Path, uid: int, links_left: int) -> bool:
 
 
 def may(user: User, path: str | os.PathLike[str], mode: int) -> bool:
-    """As :func:`os.access`, for *user*."""
+    """Return whether *user* may access *path*, like :func:`os.access`."""
     with _as(user):
         return os.access(path, mode)
 

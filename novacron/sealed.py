@@ -1,4 +1,4 @@
-"""JSON in a file with a checksum over it, so that a damaged file is found and never believed."""
+"""Checksummed JSON files, so that corruption is detected."""
 
 from __future__ import annotations
 
@@ -14,45 +14,40 @@ FORMAT = 1
 
 
 class DamagedFileError(ValueError):
-    """The file is not what was written: truncated, zeroed, flipped bits, or of a later format."""
+    """The file is truncated, zeroed, bit-flipped, or in a later format."""
 
 
 def seal(body: JsonObject) -> bytes:
-    """*body* as one JSON object with its SHA-256."""
+    """Encode *body* as one JSON object with its SHA-256."""
     text = json.dumps(body, separators=(",", ":"), sort_keys=True)
     digest = hashlib.sha256(text.encode()).hexdigest()
     return f'{{"format":{FORMAT},"sha256":"{digest}","body":{text}}}\n'.encode()
 
 
 def unseal(data: bytes) -> JsonObject:
-    """Raises DamagedFileError unless *data* is exactly what :func:`seal` made."""
+    """Verify and decode a :func:`seal` result. Raises CorruptFileError."""
     try:
         wrapper: Any = json.loads(data)
         body = wrapper["body"]
         if not isinstance(body, dict):
-            raise DamagedFileError("it is not a sealed JSON object")
+            raise DamagedFileError("not a checksummed JSON object")
         sealed = seal(body)
     except (ValueError, TypeError, KeyError, RecursionError) as exc:
         if isinstance(exc, DamagedFileError):
             raise
-        raise DamagedFileError("it is not a sealed JSON object") from exc
+        raise DamagedFileError("not a checksummed JSON object") from exc
     if sealed != data:
-        raise DamagedFileError("its checksum does not match")
+        raise DamagedFileError("checksum mismatch")
     return body
 
 
 def write_sealed(path: Path, body: JsonObject) -> None:
-    """Blocks on the disk. Raises OSError; the old content stays then."""
+    """Durably write *body* as checksummed JSON. Blocks. On OSError the old content stays."""
     write_durably(path, seal(body))
 
 
 def read_sealed(path: Path) -> JsonObject | None:
-    """The body, None where there is no file.
-
-    Raises:
-      DamagedFileError: the content cannot be believed.
-      OSError: it cannot be read.
-    """
+    """Read a checksummed JSON file; None if it is missing. Raises CorruptFileError, OSError."""
     try:
         data = path.read_bytes()
     except FileNotFoundError:

@@ -1,8 +1,8 @@
-"""Spans that every layer may record; who exports them is nobody's business here.
+"""Tracing spans that every layer may record, independent of any exporter.
 
-Until :func:`record` is called, which a configured endpoint does, no span is made. The current span
-follows a Trio task into those that it starts, and into worker threads. It counts only until it ends:
-a session or a guest that a call has started outlives the call, and does not belong to its trace.
+No span is created until :func:`set_sink` is called. The current span is inherited by child tasks
+and worker threads, but only until it ends: a session or VM that outlives the call that started it
+does not belong to that call's trace.
 """
 
 from __future__ import annotations
@@ -27,10 +27,10 @@ UNTRACED = nullcontext()
 
 
 class Span:
-    """Something that takes time. With ``with`` it is the current one, and ends with the block.
+    """A timed operation in a trace. As a context manager, it is current until the block ends.
 
     Args:
-      parent: the :attr:`context` of another span; anything else begins a trace.
+      parent: The :attr:`context` of another span; anything else begins a trace.
       kind: ``internal``, ``server`` or ``client``.
     """
 
@@ -54,11 +54,11 @@ class Span:
         return self.trace_id + self.id + bytes([self.sampled])
 
     def note(self, **attributes: Value) -> None:
-        """Add attributes for which OpenTelemetry has no names."""
+        """Add span attributes in the ``novacron.`` namespace."""
         self.attributes.update({f"novacron.{name}": value for name, value in attributes.items()})
 
     def end(self, error: str = "", at: float | None = None) -> None:
-        """Harmless when repeated."""
+        """End the span and export it if it is sampled. Idempotent."""
         if self.ended_at is None:
             self.ended_at = max(self.started_at, time.time() if at is None else at)
             self.error = self.error or error
@@ -71,13 +71,13 @@ class Span:
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
         _current.reset(self._outer)
-        # Only our own errors are known to hold no secret. To be cancelled is no error.
+        # Only our own errors are known to hold no secrets. Cancellation is not an error.
         failed = isinstance(error, Exception)
         self.end(getattr(error, "what", type(error).__name__) if failed else "")
 
 
 def record(sink: Callable[[Span], None] | None, ratio: float = 1.0) -> None:
-    """Give spans that end to *sink*, for that share of the traces that begin here. None: make none."""
+    """Send finished spans to *sink*, sampling *ratio* of new traces. None disables tracing."""
     global _sink, _ratio
     _sink, _ratio = sink, ratio
 
@@ -88,7 +88,7 @@ def current() -> Span | None:
 
 
 def begin(name: str, kind: str = "internal", parent: bytes | None = None) -> Span | None:
-    """A span below *parent*, by default below the current one; None while nothing is recorded."""
+    """Start a span under *parent* or the current span; None while tracing is disabled."""
     if _sink is None:
         return None
     if parent is None:
@@ -97,18 +97,18 @@ def begin(name: str, kind: str = "internal", parent: bytes | None = None) -> Spa
 
 
 def part(name: str, kind: str = "internal") -> AbstractContextManager[Span | None]:
-    """A span for what is worth one only within a trace, as requests between nodes are."""
+    """Return a child of the current span, or a no-op outside a trace."""
     return Span(name, outer.context, kind) if (outer := current()) else UNTRACED
 
 
 def within(span: Span | None) -> Context:
-    """A context in which *span* is current: tasks that its ``run`` starts belong to that."""
+    """Return a context in which *span* is current, for starting tasks under it."""
     context = copy_context()
     context.run(_current.set, span)
     return context
 
 
 def parent_in(traceparent: bytes | None) -> bytes:
-    """The context in that header. One that is malformed is ignored, as W3C asks."""
+    """Return the span context in a ``traceparent`` header; empty if malformed, per W3C."""
     found = re.fullmatch(_TRACEPARENT, traceparent) if traceparent else None
     return bytes.fromhex(b"".join(found.groups()).decode()) if found else b""

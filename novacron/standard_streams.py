@@ -1,4 +1,4 @@
-"""The standard streams as a process finds them: closed by a supervisor, or on a disk that is full."""
+"""Copes with standard streams that are closed, or redirected to a full disk."""
 
 from __future__ import annotations
 
@@ -12,10 +12,9 @@ from novacron import exits
 
 
 def open_missing() -> None:
-    """Put ``/dev/null`` in the place of each standard stream that is closed.
+    """Open ``/dev/null`` for each closed standard stream. Call before opening anything else.
 
-    Otherwise the next file or socket gets its number, and whatever a library or another program prints.
-    To be called before anything is opened.
+    Otherwise the next file or socket would get its number, and with it stray output.
     """
     for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
         if getattr(sys, name) is None:
@@ -26,7 +25,7 @@ def open_missing() -> None:
 
 
 def tolerate_lost_errors() -> None:
-    """Drop text that cannot be written to standard error: no command fails for it."""
+    """Drop text that cannot be written to standard error, instead of failing the command."""
     stream = sys.stderr
     if isinstance(stream, TextIOWrapper):
         sys.stderr = _Diagnostics(
@@ -53,13 +52,13 @@ class _Diagnostics(TextIOWrapper):
 
 
 def printing(command: Callable[[], int], prefix: str = "") -> int:
-    """The exit status of *command*; a failure, said behind *prefix*, if its output cannot be written."""
+    """Run *command* and return its exit status; fail if stdout cannot be written."""
     status = exits.OK
     try:
         status = command()
         sys.stdout.flush()
     except BrokenPipeError:
-        give_up_output()  # `… | head`: the reader has seen enough. A failure stays one.
+        give_up_output()  # As with `… | head`; the exit status is unchanged.
     except OSError as error:
         # A failed write to a stream names no file.
         lost = error.errno in (errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO)
@@ -72,6 +71,5 @@ def printing(command: Callable[[], int], prefix: str = "") -> int:
 
 
 def give_up_output() -> None:
-    """Have what is still to be printed go nowhere: Python would complain once more when it flushes at
-    exit."""
+    """Redirect stdout to ``/dev/null``, so that the flush at exit does not fail again."""
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())

@@ -16,14 +16,14 @@ _MFD_CLOEXEC = 1
 
 
 def pidfd_open(pid: int) -> int:
-    """A descriptor of process *pid*, readable once it has ended. Raises ProcessLookupError."""
+    """Return a descriptor that is readable once process *pid* exits. Raises ProcessLookupError."""
     if hasattr(os, "pidfd_open"):
         return os.pidfd_open(pid)
     return _call_libc("syscall", _SYS_PIDFD_OPEN, pid, 0)
 
 
 def pidfd_send_signal(descriptor: int, number: int) -> None:
-    """Raises ProcessLookupError or PermissionError, as ``os.kill`` does."""
+    """Signal a process by its pidfd. Raises ProcessLookupError or PermissionError."""
     if hasattr(signal, "pidfd_send_signal"):
         signal.pidfd_send_signal(descriptor, number)
     else:
@@ -31,7 +31,7 @@ def pidfd_send_signal(descriptor: int, number: int) -> None:
 
 
 def memfd_create(name: str) -> int:
-    """A descriptor of a new file that exists only in memory. Child processes do not inherit it."""
+    """Create an anonymous in-memory file and return its close-on-exec descriptor."""
     if hasattr(os, "memfd_create"):
         return os.memfd_create(name, _MFD_CLOEXEC)
     return _call_libc("memfd_create", os.fsencode(name), _MFD_CLOEXEC)

@@ -1,6 +1,6 @@
-"""Text as people save and type it: encodings, times, sizes, rates.
+"""Parses text as people save and type it: encodings, durations, sizes, rates.
 
-What is no such text gives None or a ``UnicodeDecodeError``; the caller knows what it was meant to be.
+Invalid input gives None or a ``UnicodeDecodeError``; the caller reports it in context.
 """
 
 from __future__ import annotations
@@ -8,7 +8,7 @@ from __future__ import annotations
 import codecs
 import re
 
-# Texts, not compiled here: every boot imports this module, and few need more of it than decode().
+# Not compiled here: every boot imports this module, and most only need decode().
 _NUMBER = r"([0-9]+(?:\.[0-9]*)?|\.[0-9]+)"
 _TIME = rf"(?i)\s*{_NUMBER}\s*(ms|s|sec|seconds?|m|min|minutes?|h|hours?|d|days?)(?![a-z])"
 _SECONDS = {"s": 1.0, "m": 60.0, "h": 3600.0, "d": 86400.0}
@@ -25,16 +25,12 @@ _MARKS = (
 
 
 def decode(data: bytes) -> str:
-    """*data* without its byte order mark, from UTF-8, or UTF-16 as Windows saves it.
-
-    Raises:
-      UnicodeDecodeError: it is in another encoding.
-    """
+    """Decode UTF-8, UTF-16 or UTF-32 without its byte order mark. Raises UnicodeDecodeError."""
     return data.decode(_encoding(data))
 
 
 def as_utf8(data: bytes) -> bytes:
-    """*data* in UTF-8 without a byte order mark; as it is where its encoding is not known."""
+    """Convert *data* to UTF-8 without a byte order mark; unchanged if its encoding is unknown."""
     try:
         return decode(data).encode()
     except UnicodeError:
@@ -45,22 +41,21 @@ def _encoding(data: bytes) -> str:
     for mark, encoding in _MARKS:
         if data.startswith(mark):
             return encoding
-    # Without a mark: the first character of what is read here is ASCII.
+    # Without a mark, assume that the first character is ASCII.
     if len(data) > 1 and len(data) % 2 == 0 and (data[0] == 0) != (data[1] == 0):
         return "utf-16-be" if data[0] == 0 else "utf-16-le"
     return "utf-8-sig"
 
 
 def unquote(text: str) -> str:
-    """*text* without the white space around it, and without the quotes and carriage returns that files of
-    variables keep where no shell reads them."""
+    """Strip surrounding white space and quotes, as left in environment files."""
     text = text.strip()
     whole = text[:1] in ("'", '"') and text.find(text[0], 1) == len(text) - 1
     return text[1:-1] if whole else text
 
 
 def seconds(text: str) -> float | None:
-    """Seconds of ``250ms``, ``90s``, ``5m``, ``12h``, ``30d`` or ``1h30m``; it takes a unit."""
+    """Parse ``250ms``, ``90s``, ``12h``, ``30d`` or ``1h30m`` into seconds; a unit is required."""
     total, end = 0.0, 0
     while match := re.match(_TIME, text[end:]):
         number, unit = match.groups()
@@ -70,8 +65,7 @@ def seconds(text: str) -> float | None:
 
 
 def size(text: str) -> int | None:
-    """Bytes of ``2G``, ``2g``, ``2GB``, ``2GiB``, ``1.5 G`` or ``512b``: of 1024, as in QEMU, and with a
-    unit always."""
+    """Parse ``2G``, ``2GB``, ``1.5 GiB`` or ``512b`` into bytes, base 1024; a unit is required."""
     match = re.fullmatch(_SIZE, text.strip())
     if match is None:
         return None
@@ -81,7 +75,7 @@ def size(text: str) -> int | None:
 
 
 def rate(text: str) -> int | None:
-    """Bytes a second of ``500``, ``10M`` (thousands), ``64MiB/s`` (of 1024) or ``800Mbit``."""
+    """Parse ``500``, ``10M`` (base 1000), ``64MiB/s`` or ``800Mbit`` into bytes per second."""
     match = re.fullmatch(_RATE, text.strip())
     if match is None:
         return None
@@ -93,7 +87,7 @@ def rate(text: str) -> int | None:
 
 
 def readable(size: int) -> str:
-    """*size* bytes as people say it, in the units that QEMU uses: 1.5 GiB."""
+    """Format a byte count in binary units, such as 1.5 GiB."""
     if size < 1024:
         return f"{size} bytes"
     value, unit = size / 1024, "KiB"

@@ -13,18 +13,13 @@ _UCRED = struct.Struct("iII")
 
 
 async def connect(path: Path) -> trio.SocketStream:
-    """A stream connected to the socket *path*.
-
-    Raises:
-      OSError: nothing listens there.
-    """
+    """Return a stream connected to the Unix socket *path*. Raises OSError."""
     return trio.SocketStream(await connect_socket(path, socket.SOCK_STREAM))
 
 
 async def connect_socket(path: Path, kind: int) -> trio.socket.SocketType:
-    """The same for any *kind* of socket, without a stream around it."""
-    # 107 bytes are all that an address holds, and a data directory may be deeper: the kernel is
-    # shown the directory through its descriptor.
+    """Return a socket of type *kind* connected to the Unix socket *path*."""
+    # A socket address holds only 107 bytes, so reach the directory through its descriptor.
     directory = os.open(path.parent, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         plain = trio.socket.socket(socket.AF_UNIX, kind)
@@ -39,8 +34,7 @@ async def connect_socket(path: Path, kind: int) -> trio.socket.SocketType:
 
 
 async def listener_pid(path: Path) -> int | None:
-    """The process that listens on the stream socket *path*, whichever user it runs as; None: there is
-    none, or it has stopped accepting connections."""
+    """Return the pid that listens on the Unix socket *path*; None if nothing accepts."""
     try:
         connection = await connect_socket(path, socket.SOCK_STREAM)
     except OSError:
