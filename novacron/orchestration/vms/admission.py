@@ -94,12 +94,9 @@ class _Cordon(Stored):
 
 
 class Admission:
-    """Checks every operation that adds, changes or starts a VM on this node.
+    """Checks every operation that adds, changes or starts a VM, at submission and when it runs.
 
-    Operations call :meth:`admit` when they are submitted, and again when their task runs.
-
-    Args:
-      running: Returns the VMs that currently use memory and ports on this host.
+    *running* returns the VMs that currently use memory and ports on this host.
     """
 
     def __init__(
@@ -145,14 +142,10 @@ class Admission:
         saved_memory: bool = False,
         before: Vm | None = None,
     ) -> None:
-        """Check that this node can accept *vm* as the operation would leave it. Changes nothing.
+        """Raise VmError unless this node can accept *vm* as the operation would leave it.
 
-        Args:
-          runs: Whether the operation starts the VM; implied for a start.
-          saved_memory: Whether the guest resumes from saved or migrated memory instead of booting.
-          before: For an edit, the current VM.
-
-        Raises VmError: the first check that fails.
+        *runs*: the operation starts the VM. *saved_memory*: the guest resumes from saved or
+        migrated memory. *before*: for an edit, the current VM.
         """
         case = _Case(vm, purpose, runs or purpose is Purpose.START, saved_memory, before)
         for _, check in self._checks():
@@ -173,10 +166,7 @@ class Admission:
 
     @contextlib.contextmanager
     def reserving(self, vm: Vm) -> Iterator[None]:
-        """Reserve capacity for *vm* while QEMU launches, so concurrent starts cannot overcommit.
-
-        Enter right after :meth:`admit`, with no ``await`` in between.
-        """
+        """Reserve capacity for a launching VM; enter after :meth:`admit` with no await between."""
         self._starting[vm.id] = vm
         try:
             yield
@@ -190,10 +180,7 @@ class Admission:
         self.check_size(vm)
 
     def check_new(self, name: str) -> None:
-        """Raise VmConflictError if the node is cordoned or the VM name is taken.
-
-        Needs no spec, so it can run before an upload.
-        """
+        """Raise VmConflictError if the node is cordoned or the VM name is taken."""
         self.check_cordon(name)
         self._inventory.check_name(name)
 
@@ -390,10 +377,7 @@ class Admission:
             self._lent_bytes -= memory_bytes
 
     def _committed(self, running: Iterable[Vm]) -> int:
-        """Return the memory committed to VMs and migrations.
-
-        On a full host, migrations use the host's reserve and do not push it over the limit.
-        """
+        """Return the memory committed to VMs and migrations; the latter never exceed the limit."""
         machines = sum(machine.memory_bytes for machine in running)
         return max(machines, min(machines + self._lent_bytes, self.memory_limit))
 

@@ -37,11 +37,7 @@ class _HostBoot(Stored):
 
 
 class Autostart:
-    """Starts VMs when the node starts.
-
-    After a host reboot, each VM's ``autostart`` decides. After a restart of only the node, a VM
-    that exited meanwhile follows its ``restart`` policy.
-    """
+    """Starts VMs with the node: by ``autostart`` after a host reboot, else by ``restart``."""
 
     def __init__(
         self,

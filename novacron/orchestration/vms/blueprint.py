@@ -22,10 +22,7 @@ from novacron.vm.storage.volumes import new_name
 
 
 def describe(wanted: CreateVm, inventory: Inventory, machine_type: str) -> Vm:
-    """Build the VM record for a create request.
-
-    Raises VmNotFoundError, VmInvalidError: an image or VM is unknown, or options conflict.
-    """
+    """Build the VM record for a create request. Raises VmNotFoundError, VmInvalidError."""
     id = new_id()
     disks = []
     image = inventory.image(wanted.image, ("disk",)) if wanted.image else None

@@ -26,10 +26,7 @@ class Capture(Record):
 async def capture(
     task: TaskContext, pools: Pools, layers: Layers, vm: Vm, guest: Guest | None
 ) -> Capture:
-    """Capture the current state of *vm* by adding an overlay to each disk.
-
-    *task* must hold the VM. The next merge removes the overlays.
-    """
+    """Capture *vm*, which *task* holds, by adding overlays that the next merge removes."""
     task.progress(f"creating overlays for the disks of {vm.name}")
     overlays = await layers.prepare(task, vm)
     if guest is None:

@@ -68,10 +68,7 @@ class Clones:
         tasks.register(CreateClone, self._clone)
 
     async def clone(self, request: CloneVm, caller: str) -> Task:
-        """Create a VM with the same content, but its own id, MAC addresses and host name.
-
-        Raises VmError: admission fails, or the snapshot does not exist.
-        """
+        """Queue a task that clones a VM, with a new id, MACs and host name. Raises VmError."""
         original = self._inventory.machine(request.vm)
         snapshot = None
         if request.snapshot is not None:
@@ -126,10 +123,7 @@ class Clones:
 
 
 def copy_of(vm: Vm, name: str, id: str = "") -> Vm:
-    """Return the record of a new, stopped VM with the spec of *vm*.
-
-    The clone publishes no ports (the original has them) and is a new cloud-init instance.
-    """
+    """Return a stopped copy of *vm* with a new cloud-init identity and no published ports."""
     id = id or new_id()
     drives = (registry.drive_of(disk).copied_to(id, disk.pool) for disk in vm.disks)
     own = {

@@ -112,10 +112,7 @@ class Disks:
     # --- Adding ----------------------------------------------------------------------------------
 
     async def add(self, request: AddDisk, caller: str) -> Task:
-        """Queue a task that adds an empty disk to the VM, hot-plugging it if the VM is running.
-
-        Raises VmError: the name is taken or invalid, or there is no space.
-        """
+        """Queue a task that adds an empty disk, hot-plugged if the VM runs. Raises VmError."""
         vm = self._inventory.machine(request.vm)
         size = volumes.rounded(request.size_bytes, f"create the disk {request.name}")
         pool = self._pools.get(request.pool or vm.pool)
@@ -225,10 +222,7 @@ class Disks:
     # --- Resizing --------------------------------------------------------------------------------
 
     async def resize(self, request: ResizeDisk, caller: str) -> Task:
-        """Queue a task that enlarges a disk. The guest must grow its file system itself.
-
-        Raises VmInvalidError: the disk is already at least that large.
-        """
+        """Queue a task that enlarges a disk, but not its file system. Raises VmInvalidError."""
         vm, disk = self._find(request)
         if (request.size_bytes is None) == (request.grow_bytes is None):
             raise VmInvalidError(
@@ -270,10 +264,7 @@ class Disks:
     # --- Removing --------------------------------------------------------------------------------
 
     async def remove(self, request: RemoveDisk, caller: str) -> Task:
-        """Queue a task that moves a disk of the VM to the trash, or ejects an ISO.
-
-        Raises VmConflictError: the VM needs the disk, or is protected.
-        """
+        """Queue a task that trashes a disk or ejects an ISO. Raises VmConflictError."""
         vm, disk = self._find(request)
         _check_removable(vm, disk)
         return await self._enqueue(RemoveDiskTask(id=vm.id, disk=disk.id), vm, caller)

@@ -77,10 +77,7 @@ class Exports:
         )
 
     async def send(self, reference: str, caller: str) -> AsyncIterator[bytes]:
-        """Stream an archive of the VM's current state.
-
-        Raises VmError: it cannot be exported, or the export failed midway.
-        """
+        """Stream an archive of the VM's current state. Raises VmError, possibly midway."""
         vm = self._inventory.machine(reference)
         name = f"export-{new_id()[:8]}"
         client = self._clients[name] = _Client()

@@ -19,9 +19,7 @@ class Fence(Protocol):
         ...
 
     async def confirm_owner(self, id: str, *, starting: bool = False) -> None:
-        """Confirm that this node owns the VM; call before starting or changing it.
-
-        May replace an outdated record of the VM.
+        """Confirm that this node owns the VM, refreshing its record; call before any change.
 
         Raises VmError: another node owns the VM, or with *starting* that cannot be ruled out.
         """
