@@ -32,8 +32,8 @@ from novacron.vm.storage.pools import Pools
 log = logging.getLogger("novacron.vm")
 
 TOTAL_SECONDS: Final = 420.0
-"""The limit for all guests together: below TimeoutStopSec= of novacron-guests.service, and below
-the ten minutes for which a stopped node retains its fail-over VMs."""
+"""For all guests together; below novacron-guests.service's TimeoutStopSec= and the ten minutes for
+which a stopped node retains its fail-over VMs."""
 EXIT_SECONDS: Final = 10.0
 """Time for QEMU to flush its disks and exit, and again for a killed QEMU to disappear."""
 
@@ -94,10 +94,7 @@ async def shut_down_guests(
 
 
 def dependents(machines: Collection[Vm]) -> dict[str, set[str]]:
-    """Map each VM id to the ids of the VMs that depend on it and so must shut down first.
-
-    Dependencies come from ``after`` and are transitive. VMs in a cycle do not wait for each other.
-    """
+    """Map each VM id to the VMs that transitively start ``after`` it, excluding cycles."""
     by_name = {machine.name: machine for machine in machines}
     needs: dict[str, set[str]] = {}
     for machine in machines:

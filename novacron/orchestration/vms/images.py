@@ -96,10 +96,7 @@ class ImageNames(Protocol):
         """Return the identical image that another node imported into the same shared pool."""
 
     def claimed(self, image: Image, *, exact: bool) -> AbstractAsyncContextManager[Image]:
-        """Reserve the image's name while the block stores the image.
-
-        Unless *exact*, a taken name gets a numeric suffix. Raises VmConflictError.
-        """
+        """Reserve the image's name while it is stored; unless *exact*, number a taken name."""
 
 
 class Images:
@@ -194,7 +191,7 @@ class Images:
         return self._inventory.users(image.id) + self._other_users(image) + tasks
 
     async def _running_users(self, image: Image) -> Sequence[str]:
-        """Return the running VMs whose QEMU was started with *image*, whatever their records say."""
+        """Return the running VMs whose QEMU was started with *image*."""
         users = []
         for id in tuple(self._power.guests):
             if vm := self._inventory.machines.get(id):
@@ -258,7 +255,7 @@ class Images:
         return task
 
     def without_credentials(self, task: Task) -> Task:
-        """Return a download task without the URL's login and query, which earlier releases stored."""
+        """Strip the login and query, which earlier releases stored, from a download task's URL."""
         url = str(task.arguments.get("url", ""))
         try:
             address = parse(url)

@@ -123,10 +123,7 @@ class Imports:
             self._inventory.cache(vm)
 
     async def _adapt(self, name: str, vm: Vm) -> Vm:
-        """Give an imported VM its name and unique MACs, and check that it can be admitted.
-
-        The VM retains its cloud-init instance id only if it replaces the original.
-        """
+        """Give an imported VM its name, unique MACs and, if it is a copy, a new instance id."""
         others = self._inventory.machines.values()
         original_is_here = any(instance_id(other) == vm.instance_id for other in others)
         replaces = name.lower() in ("", vm.name.lower()) and not original_is_here

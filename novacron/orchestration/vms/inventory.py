@@ -35,8 +35,7 @@ Store = Callable[..., Awaitable[None]]
 class Inventory:
     """The records of all VMs and images on this node. Every change goes through this class.
 
-    Args:
-      on_change: Called with the kind (vm, image), id and name of a changed or removed record.
+    *on_change* is called with the kind (vm, image), id and name of a changed or removed record.
     """
 
     def __init__(self, records: HostRecords, on_change: Callable[[str, str, str], None]) -> None:
@@ -173,15 +172,9 @@ class Inventory:
     async def modify(self, id: str, change: Callable[[Vm], Vm], store: Store | None = None) -> Vm:
         """Atomically apply *change* to the VM's current record and save the result.
 
-        Args:
-          change: May raise; nothing is saved then.
-          store: Writes the record in one transaction with something else, as ``task.commit`` does.
-            It must
-            not write through the inventory.
-
-        Raises:
-          VmNotFoundError: the VM was deleted.
-          VmConflictError: its new name is taken.
+        *store* writes the record in one transaction with other changes, as ``task.commit`` does,
+        and must not write through the inventory. Raises VmNotFoundError if the VM was deleted, and
+        VmConflictError if its new name is taken.
         """
         async with self._writing:
             before = self.machine(id)

@@ -1,4 +1,4 @@
-"""The overlays of VM disks: created for snapshots and copies, and merged when nothing needs them."""
+"""Overlays of VM disks: created for snapshots and copies, and merged when unneeded."""
 
 from __future__ import annotations
 

@@ -43,10 +43,7 @@ class Names:
 
     @contextlib.asynccontextmanager
     async def reserving(self, name: str, vm_id: str) -> AsyncIterator[None]:
-        """Reserve *name* for a VM while the block adds it to the inventory.
-
-        The name is released if the block does not. Raises as :meth:`check`.
-        """
+        """Reserve *name* while the block adds the VM to the inventory. Raises VmConflictError."""
         if self._has(name, vm_id):
             yield
             return

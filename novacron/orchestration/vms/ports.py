@@ -16,13 +16,9 @@ from novacron.vm.spec import Publish, Vm
 
 
 async def check_ports(vm: Vm, others: Iterable[Vm], before: Vm | None = None) -> None:
-    """Check that every port *vm* publishes is free on this host.
+    """Check that every port *vm* publishes is free, or held by its running self *before*.
 
-    *before* is the same VM as it is running now; its own ports count as free.
-
-    Raises:
-      VmInvalidError: the address does not belong to this host.
-      VmConflictError: a port is in use.
+    Raises VmInvalidError for an address of another host, and VmConflictError for a port in use.
     """
     wanted = vm.published_ports()
     held = before.published_ports() if before else []
