@@ -100,7 +100,7 @@ class Power:
         return None if id in self._only_disks else self.guests.get(id)
 
     def is_in_use(self, guest: Guest) -> bool:
-        """Return whether *guest* is the VM's active QEMU, not a migrating, disk-only or stale one."""
+        """Return whether *guest* is the VM's active QEMU: not migrating, disk-only or stale."""
         vm = self._inventory.machines.get(guest.id)
         in_transit = vm is not None and vm.move is not None and vm.move.state != "arrived"
         return not in_transit and self.running_guest(guest.id) is guest
@@ -179,10 +179,7 @@ class Power:
         return updated if is_saved else vm.model_copy(update={"taken": taken})
 
     async def make_bootable(self, machine: Vm) -> Vm:
-        """Switch *vm* to a machine type that this host's QEMU supports, and save the change.
-
-        Only for a guest that is about to boot: saved memory fits no other type.
-        """
+        """Switch a VM that is about to boot to a machine type that this QEMU has, and save it."""
         qemu = (await self._hypervisor.facts()).qemu
         machine_type = bootable_machine_type(qemu, machine.machine_type)
         if machine_type == machine.machine_type:
@@ -367,10 +364,7 @@ class Power:
             self._nursery.start_soon(self._restart, id, 0)
 
     async def _restart(self, id: str, run: int) -> None:
-        """Restart the VM with exponential back-off until a QEMU launches.
-
-        Further restarts are up to that QEMU's supervisor.
-        """
+        """Restart the VM with exponential back-off until a QEMU launches."""
         while (vm := self._down(id, run)) is not None:
             count = self.restarts[id] = self.restarts.get(id, 0) + 1
             delay_seconds = self._settings.restart_delay * 2 ** min(count - 1, 20)
@@ -385,10 +379,7 @@ class Power:
                     raise
 
     async def start_when_possible(self, id: str, slots: trio.CapacityLimiter) -> None:
-        """Autostart a VM as soon as no task, rollback or unavailable pool blocks it.
-
-        Does nothing if the VM is started or stopped meanwhile. Raises as :meth:`start`.
-        """
+        """Autostart a VM, if still needed, once no task, rollback or unavailable pool blocks it."""
         await self._start_when_possible(id, 0, slots)
 
     async def _start_when_possible(self, id: str, run: int, slots: trio.CapacityLimiter) -> bool:
@@ -436,10 +427,7 @@ class Power:
         return True
 
     async def wait_automatic_start(self, id: str) -> None:
-        """Wait until no automatic start or lock restoration is in progress for the VM.
-
-        A task must not run concurrently with either.
-        """
+        """Wait until the node is neither autostarting the VM nor restoring its image locks."""
         while (over := self._automatic_starts.get(id, self._locking.get(id))) is not None:
             await over.wait()
 
@@ -455,11 +443,8 @@ class Power:
     ) -> None:
         """Stop the VM, if it is running, and wait until QEMU has exited.
 
-        Args:
-          timeout_seconds: How long the guest has to shut down, unless *force*.
-          should_force: Polled while waiting; true terminates QEMU as *force* does.
-
-        Raises VmUnresponsiveError: the guest did not shut down in time, and is still running.
+        Unless *force*, the guest has *timeout_seconds* to shut down; *should_force* is polled
+        meanwhile. Raises VmUnresponsiveError on timeout, and the VM keeps running.
         """
         guest = await self._guest_to_stop(vm)
         if guest is None:
@@ -473,10 +458,7 @@ class Power:
         await guest.settled.wait()
 
     async def _guest_to_stop(self, machine: Vm) -> Guest | None:
-        """Return the VM's guest, adopting an unsupervised QEMU left by a cancelled start.
-
-        This ensures that a stop is never reported while QEMU is running.
-        """
+        """Return the guest to stop, adopting any unsupervised QEMU left by a cancelled start."""
         while True:
             await self.wait_launched(machine.id)
             if guest := self.guests.get(machine.id):

@@ -7,10 +7,7 @@ from novacron.vm.spec import Vm
 
 
 def check_unprotected(vm: Vm, action: str) -> None:
-    """Raise VmConflictError if *vm* is protected. *action* reads like "delete web".
-
-    Call it both when the task is submitted and when it runs.
-    """
+    """Raise VmConflictError if *vm* is protected; call at submission and when the task runs."""
     if vm.protect:
         raise VmConflictError(
             f"cannot {action}",

@@ -207,7 +207,7 @@ class Restores:
     # --- Rolling back ----------------------------------------------------------------------------
 
     async def _roll_back(self, undo: UndoRestore) -> Trashed:
-        """Roll back a restore. A VM that the restore stopped is booted again, without its memory."""
+        """Roll back a restore, booting the VM afresh if the restore stopped it."""
         vm = self._inventory.machines.get(undo.id)
         if vm is None:
             return None

@@ -1,7 +1,4 @@
-"""Operations on VMs: list, create, edit and delete.
-
-Every request is fully validated before anything changes; slow work and disk changes run as tasks.
-"""
+"""Operations on VMs. Requests are validated first; slow work and disk changes run as tasks."""
 
 from __future__ import annotations
 
@@ -187,10 +184,7 @@ class Machines:
         return await self._provisioner.delete(machine, caller=caller, force=wanted.force)
 
     async def edit(self, request: EditVm) -> JsonObject:
-        """Change a VM's spec and return its details, which say whether it needs a restart.
-
-        Raises VmError: the edit is refused; nothing was changed.
-        """
+        """Change a VM's spec and return its details. Raises VmError, with nothing changed."""
         id = self._inventory.machine(request.vm).id
         if request.cpu_model is not None:
             model = await checked_cpu_model(self._hypervisor, request.cpu_model)
