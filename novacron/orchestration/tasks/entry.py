@@ -43,11 +43,7 @@ class Entry:
 
     @classmethod
     def restored(cls, task: Task) -> Entry:
-        """Create the entry for a task loaded from an earlier run of the node.
-
-        Versions are not stored, so the task's age in milliseconds is used: it exceeds any version
-        seen.
-        """
+        """Load a stored task; its age in milliseconds exceeds any version that clients saw."""
         entry = cls(task)
         entry.version += max(0, int((time.time() - task.created_at) * 1000))
         return entry

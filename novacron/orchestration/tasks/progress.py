@@ -41,7 +41,7 @@ class Pace:
         self._seen: list[tuple[float, int]] = []
 
     def look(self, now: float, text: str, done: int, total: int) -> Speed:
-        """Add a progress sample and return the speed. A new *text* or *total* resets the estimate."""
+        """Add a progress sample and return the speed. A new *text* or *total* resets it."""
         if not total:
             return UNKNOWN
         if (text, total) != self._what or done < self._seen[-1][1]:

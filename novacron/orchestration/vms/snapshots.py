@@ -100,10 +100,7 @@ class Snapshots:
     # --- Creating --------------------------------------------------------------------------------
 
     async def take(self, request: TakeSnapshot, caller: str) -> Task:
-        """Queue a task that creates a snapshot, with the memory of a running VM if requested.
-
-        Raises VmError: the name is taken, there is nothing to save, or no space for it.
-        """
+        """Queue a task that creates a snapshot, with memory if requested. Raises VmError."""
         vm = self._inventory.machine(request.vm)
         arguments = SnapshotTask(
             id=vm.id,

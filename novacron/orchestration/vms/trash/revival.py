@@ -95,7 +95,7 @@ class Revival:
                     await trash.remove(pool, folder.directories[pool.name])
 
     async def _save_last_state_files(self, vm: Vm) -> Vm:
-        """Copy the state files for the entry of the VM's last state, which has only the originals."""
+        """Copy the state files for the entry of the VM's last state, which has no copies."""
         snapshots = []
         for snapshot in vm.snapshots:
             if snapshot.displaced is not None and not snapshot.state_files:

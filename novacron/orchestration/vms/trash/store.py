@@ -100,7 +100,7 @@ class TrashStore:
         return sum(pool in pools_of(entry) for entry in self.entries())
 
     async def any_written(self, disks: Iterable[Disk]) -> bool:
-        """Return whether the top overlay of any of *disks* holds data. QEMU must have closed them."""
+        """Return whether the top overlay of any of the closed *disks* holds data."""
         for disk in disks:
             overlay = await trash.read_overlay(self._pools.get(disk.pool), disk.file)
             if overlay is not None and overlay.written:
