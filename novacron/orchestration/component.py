@@ -1,7 +1,4 @@
-"""The component that runs VMs and tasks.
-
-Once the node is READY, it loads the records, adopts running VMs and starts those that should run.
-"""
+"""The component that, once the node is READY, adopts running VMs and runs VMs and tasks."""
 
 from __future__ import annotations
 
@@ -134,10 +131,7 @@ class Orchestration(Announcer, ObservableComponent):
         nursery.start_soon(self._run)
 
     async def opened(self) -> None:
-        """Wait until VMs, images and tasks can be queried, which is shortly after READY.
-
-        Raises DatabaseFullError: the disk is so full that not even reading is possible.
-        """
+        """Wait until VMs, images and tasks can be queried. Raises DatabaseFullError."""
         while not self._opened.is_set():
             if self._obstacle is not None:
                 raise self._obstacle.with_traceback(None)
@@ -244,10 +238,7 @@ class Orchestration(Announcer, ObservableComponent):
         return environment.mode.name if environment is not None and environment.available else ""
 
     async def _open(self, parts: Parts) -> Sequence[str]:
-        """Load the records, retrying while the disk is full.
-
-        VMs keep running meanwhile, and a node that exited could not help to free space.
-        """
+        """Load the records, retrying while the disk is full; the VMs keep running meanwhile."""
         from novacron.database.store import DatabaseFullError
 
         while True:
@@ -265,17 +256,11 @@ class Orchestration(Announcer, ObservableComponent):
                 return notices
 
     async def announce(self) -> None:
-        """Start VM management now that the node is READY, so that it cannot delay the boot.
-
-        A boot that fails early thus starts no VM. VMs wait for no shared server.
-        """
+        """Start VM management at READY, so it delays no boot and a failed boot starts no VM."""
         self._ready.set()
 
     async def drain(self) -> None:
-        """Extend the lease of the fail-over VMs before the network drains.
-
-        A non-voter reaches the cluster state only through its network sessions.
-        """
+        """Extend the fail-over lease now: a non-voter needs the network, which drains next."""
         if self._parts is not None:
             await self.failover.leave()
 

@@ -220,5 +220,5 @@ def raised(said: JsonObject) -> JsonObject:
         error = said["error"]
         kind = KINDS.get(error["code"], VmError)
         raise kind(error["what"], why=error["why"], remedy=error["remedy"])
-    answer: JsonObject = said["answer"]
-    return answer
+    result: JsonObject = said["answer"]
+    return result

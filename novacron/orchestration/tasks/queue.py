@@ -457,10 +457,7 @@ class Tasks:
     # --- Rollbacks that failed -------------------------------------------------------------------
 
     async def _finish_rollbacks(self, entry: Entry) -> None:
-        """Retry pending rollbacks on the task's resources, newest first, including its own.
-
-        Raises VmConflictError if one fails again.
-        """
+        """Retry pending rollbacks on the task's resources, newest first. Raises VmConflictError."""
         task = entry.task
         for other in reversed(list(self._unfinished.values())):
             related = other is entry or not set(other.task.holds).isdisjoint(task.holds)

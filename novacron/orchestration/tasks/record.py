@@ -20,7 +20,7 @@ class TaskArguments(Stored):
 
 
 class UndoStep(Stored):
-    """How to roll back one effect. Stored with its task, under the rules of :class:`TaskArguments`."""
+    """How to roll back one effect; stored under the same rules as :class:`TaskArguments`."""
 
     KIND: ClassVar[str]
 
