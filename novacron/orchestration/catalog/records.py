@@ -39,7 +39,7 @@ class VmRecord(SharedRecord):
     abridged: bool = False
     """Whether snapshots are omitted because they exceed the cluster state's size limit."""
     missing: bool = False
-    """Whether its node has no record of it, as after its data directory was restored from a backup."""
+    """Whether the VM's node lacks its record, as after a restore of the data directory."""
 
     def vm(self) -> Vm:
         """Parse and return the stored VM. Raises VmUnavailableError."""
@@ -79,7 +79,7 @@ class VmRecord(SharedRecord):
         return other is not None and all(getattr(self, f) == getattr(other, f) for f in fields)
 
     def for_shared_state(self) -> VmRecord:
-        """Return the record to publish to all nodes, without secrets unless the VM can fail over."""
+        """Return the record to publish, without secrets if no other node can run the VM."""
         record = self
         if self.obstacle:
             spec = self.spec | _PRIVATE

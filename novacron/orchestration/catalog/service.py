@@ -336,7 +336,7 @@ class Catalog:
     # --- VMs that are not here ---------------------------------------------------------------------
 
     async def _release(self, id: str) -> None:
-        """Update the records of a VM that left this node; delete them only if its disks are gone."""
+        """Update the records of a departed VM; delete them only if its disks were deleted."""
         if any(record.id == id for record in self._inventory.unreadable):
             return
         known = self.view().get(id)
