@@ -182,7 +182,7 @@ class ImageDeletion:
     async def _users_on_older(
         self, node: Node, copies: Sequence[Copy], found: Found, principal: Principal
     ) -> list[User]:
-        """Return the VMs that use a shared image on an older node, which may not have its record."""
+        """Return an older node's VMs that use a shared image, whose record it may lack."""
         shared = {copy.image.id for copy in copies if copy.shared}
         if not shared and all(copy.node != node for copy in copies):
             return []

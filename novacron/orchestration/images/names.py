@@ -106,7 +106,7 @@ class ClusterImageNames:
     async def _claim(
         self, collections: Collections | None, image: Image, listed: Listed
     ) -> tuple[Sequence[Copy], Collections | None]:
-        """Claim the image's name; return conflicting copies, and *collections* if it has a quorum."""
+        """Claim the image's name; return any conflicts, and *collections* if it has a quorum."""
         if collections is not None:
             try:
                 return await self._commit_claim(collections, image, listed), collections

@@ -161,7 +161,7 @@ class ImageReconciler:
     # --- Shared pools ----------------------------------------------------------------------------
 
     async def use_in_place(self, sha256: str, id: str) -> None:
-        """Adopt another node's image without copying it, if it is in a pool that this node shares."""
+        """Adopt another node's image without copying it, if this node shares its pool."""
         if id in self._inventory.images or not any(pool.shared for pool in self._pools.all()):
             return
         content = self._catalog.view(IMAGES).get(sha256) or ImageContent()

@@ -47,10 +47,7 @@ FilesChange = Callable[[dict[str, ImageFile]], None]
 
 
 class ImageName(SharedRecord):
-    """A claim on a lower-case image name, which makes concurrent imports of it conflict.
-
-    It is valid only while the content has a file with that name.
-    """
+    """A claim on a lower-case image name; valid only while the content has a file so named."""
 
     sha256: str
 
