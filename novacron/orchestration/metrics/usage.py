@@ -142,10 +142,7 @@ class Usage:
         await self.save()
 
     async def counters(self, guest: Guest) -> tuple[dict[str, float], dict[str, Reading]]:
-        """Return the counters and readings that a migration carries to the destination.
-
-        The guest agent is not queried, since the guest may be paused.
-        """
+        """Return the counters that a migration carries over, without querying the guest agent."""
         fresh: dict[str, float] = {}
         with contextlib.suppress(OSError):
             fresh["cpu"], _ = await trio.to_thread.run_sync(_process, guest.process.pid)
