@@ -121,10 +121,7 @@ class Operations(ABC):
 
     @abstractmethod
     def restore(self, snapshot: Snapshot, report: Report, *, keep: bool) -> Restored:
-        """Replace the database with *snapshot*, saving the old content if *keep*.
-
-        Call within :meth:`exclusive_access`.
-        """
+        """Replace the database with *snapshot*, under :meth:`exclusive_access`. *keep*: back up."""
 
     def owns(self, owner: Owner) -> bool:
         """Return whether *owner* is this node or its cluster."""

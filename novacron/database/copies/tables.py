@@ -1,4 +1,4 @@
-"""Tables in a form that both engines and backup files share, with their sources and destinations."""
+"""An engine-neutral table model, shared by both databases and by backup files."""
 
 from __future__ import annotations
 
