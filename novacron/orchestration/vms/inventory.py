@@ -93,9 +93,7 @@ class Inventory:
         """Look up a VM by name, id or id prefix. Raises VmNotFoundError, VmInvalidError."""
         if len(found := self.matching(reference)) == 1:
             return found[0]
-        return find(
-            reference, self._machines, lambda one: one.name, "virtual machine", "novacron vm list"
-        )
+        return find(reference, self._machines, lambda one: one.name, "VM", "novacron vm list")
 
     def named(self, name: str) -> list[Vm]:
         return self._by_name.get(name.lower(), [])
