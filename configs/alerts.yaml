@@ -9,8 +9,8 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} does not answer scrapes"
-          description: The node is down, stopping, or its metrics listener is. Try /livez of its API.
+          summary: "{{ $labels.instance }} does not respond to scrapes"
+          description: The node is down or stopping, or its metrics listener is down. Check /livez on its API.
           runbook: docs/runbook/alerts.md#a-node-is-down
 
       - alert: NovaCronNodeDegraded
@@ -19,7 +19,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has been degraded for ten minutes"
-          description: A component serves on its fallback or is down and was not restored. `novacron status` names it and says why.
+          description: A component runs on its fallback or is down. `novacron status` shows which, and why.
           runbook: docs/runbook/alerts.md#a-component-does-not-serve
 
       - alert: NovaCronNodeFailed
@@ -27,7 +27,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} failed and is stopping"
-          description: A critical component is down for good. The boot report and the log name it.
+          description: A critical component has failed permanently. See the boot report and the log.
           runbook: docs/runbook/alerts.md#a-node-is-down
 
       - alert: NovaCronNodeUnknown
@@ -35,8 +35,8 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has not heard {{ $value }} other nodes for five minutes"
-          description: They may be down, or cut off from this one alone. `novacron nodes` names them and says who sees them.
+          summary: "{{ $labels.instance }} has been unable to reach {{ $value }} other nodes for five minutes"
+          description: The nodes may be down, or unreachable from this node only. `novacron nodes` shows which peers reach them.
           runbook: docs/runbook/alerts.md#nodes-are-missing
 
       - alert: NovaCronComponentDown
@@ -45,7 +45,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.component }} of {{ $labels.instance }} is down"
-          description: It is being restored with back-off; after five minutes the cause is not a passing one.
+          description: The component is being restarted with back-off; after five minutes the cause is unlikely to be transient.
           runbook: docs/runbook/alerts.md#a-component-does-not-serve
 
       - alert: NovaCronVoterDown
@@ -53,8 +53,8 @@ groups:
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} does not serve the state that nodes share"
-          description: One voter less, or no majority. `novacron cluster status` says which, and what the next loss would mean.
+          summary: "{{ $labels.instance }} is not serving the cluster state"
+          description: A voter is down, or the quorum is lost. `novacron cluster status` shows which, and the effect of another loss.
           runbook: docs/runbook/alerts.md#nodes-are-missing
 
       - alert: NovaCronComponentUnhealthy
@@ -63,7 +63,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.component }} of {{ $labels.instance }} reports that it is unhealthy"
-          description: GET /api/v1/health?depth=deep says what it found.
+          description: GET /api/v1/health?depth=deep shows the details.
           runbook: docs/runbook/alerts.md#a-component-does-not-serve
 
       - alert: NovaCronComponentFlapping
@@ -71,15 +71,15 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: '{{ $labels.component }} of {{ $labels.instance }} was restored {{ $value | printf "%.0f" }} times in an hour'
-          description: Each restoration worked and did not last. Look at the component's log before the next one.
+          description: The component keeps failing after each restart. Check its log.
           runbook: docs/runbook/alerts.md#a-component-does-not-serve
 
       - alert: NovaCronRestarting
         expr: changes(process_start_time_seconds{job="novacron"}[30m]) > 2
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} restarts again and again"
-          description: "`novacron.boot --analyze` of the kept reports shows where the boots end."
+          summary: "{{ $labels.instance }} is restarting repeatedly"
+          description: "`novacron.boot --analyze` shows from the saved reports where the boots stop."
           runbook: docs/runbook/alerts.md#a-node-is-down
 
   - name: novacron-boot
@@ -90,7 +90,7 @@ groups:
         labels: {severity: info}
         annotations:
           summary: "{{ $labels.component }} of {{ $labels.instance }} needed retries to start"
-          description: It serves. Something it starts on was late or flaky, and may not be there next time.
+          description: The component is running, but a dependency was slow or flaky and may fail the next boot.
           runbook: docs/runbook/alerts.md#a-boot-is-slow
 
       - alert: NovaCronBootSlow
@@ -98,7 +98,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: '{{ $labels.instance }} took {{ $value | printf "%.1f" }} s to boot'
-          description: Past 30 s a boot is given up. `novacron.boot --analyze blame` says which component took it.
+          description: A boot times out after 30 s. `novacron.boot --analyze blame` shows which component was slow.
           runbook: docs/runbook/alerts.md#a-boot-is-slow
 
   - name: novacron-runtime
@@ -144,8 +144,8 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "the API of {{ $labels.instance }} answers with errors of its own"
-          description: Each 500 has an incident number that the log has too.
+          summary: "the API of {{ $labels.instance }} is returning server errors (5xx)"
+          description: Search the log for the incident number in each 500 response.
           runbook: docs/runbook/alerts.md#calls-fail
 
       - alert: NovaCronApiDenials
@@ -153,15 +153,15 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: '{{ $value | printf "%.0f" }} calls to the API of {{ $labels.instance }} were denied in ten minutes'
-          description: A client with a revoked token, or somebody trying. The audit log has who and from where.
+          description: A client is using a revoked token or guessing credentials. The audit log shows the caller and address.
           runbook: docs/runbook/alerts.md#calls-fail
 
       - alert: NovaCronAuditLogContradicted
         expr: novacron_audit_anchor_conflicts_total > 0
         labels: {severity: critical}
         annotations:
-          summary: "the audit log of {{ $labels.instance }} does not fit what was anchored of it"
-          description: It was rewritten, cut off or put back to an older state, or somebody wrote an anchor.
+          summary: "the audit log of {{ $labels.instance }} does not match its anchors"
+          description: The log was rewritten, truncated or restored to an older state, or an anchor was forged.
           runbook: docs/runbook/audit-broken.md
 
       - alert: NovaCronMetricsDropped
@@ -169,7 +169,7 @@ groups:
         labels: {severity: info}
         annotations:
           summary: "{{ $labels.instance }} leaves {{ $value }} time series out of its metrics"
-          description: A metric has more than 1000 label sets, which is a fault of the node.
+          description: A metric has more than 1000 label sets, which is a bug in the node.
           runbook: docs/runbook/alerts.md#monitoring-loses-data
 
   - name: novacron-transfers
@@ -178,8 +178,8 @@ groups:
         expr: increase(novacron_dwcp_transfers_ended_total{result="failed"}[15m]) > 0
         labels: {severity: warning}
         annotations:
-          summary: '{{ $value | printf "%.0f" }} transfers of {{ $labels.instance }} failed in a quarter of an hour'
-          description: "`novacron transfers` says why and what to do. What they have so far is kept for dwcp.amst.keep_partial."
+          summary: '{{ $value | printf "%.0f" }} transfers of {{ $labels.instance }} failed in 15 minutes'
+          description: "`novacron transfers` shows the cause and remedy. Partial data is kept for dwcp.amst.keep_partial."
           runbook: docs/runbook/transfer-refused.md
 
       - alert: NovaCronTransferStalled
@@ -187,7 +187,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} transfers of {{ $labels.instance }} have not moved a byte for five minutes"
+          summary: "{{ $value }} transfers of {{ $labels.instance }} have been stalled for five minutes"
           description: Usually the data port (dwcp.amst.port) of the other node is closed, or the node is down.
           runbook: docs/runbook/transfer-stalled.md
 
@@ -195,8 +195,8 @@ groups:
         expr: increase(novacron_dwcp_bad_frames_total[1h]) > 0
         labels: {severity: critical}
         annotations:
-          summary: '{{ $labels.instance }} refused {{ $value | printf "%.0f" }} frames of other nodes in an hour'
-          description: A tag or checksum did not hold, so nothing of them was written. TCP's own checksum lets next to nothing through; look for bad memory or network cards, or for somebody in the path.
+          summary: '{{ $labels.instance }} rejected {{ $value | printf "%.0f" }} frames from other nodes in an hour'
+          description: An authentication tag or checksum did not match, so the frames were discarded. TCP's checksum catches nearly all line errors; look for faulty RAM or NICs, or for tampering.
           runbook: docs/runbook/alerts.md#a-link-is-faulty
 
       - alert: NovaCronStreamsLost
@@ -204,7 +204,7 @@ groups:
         labels: {severity: info}
         annotations:
           summary: '{{ $labels.instance }} lost {{ $value | printf "%.0f" }} data connections in ten minutes'
-          description: They are replaced by themselves. Something between the nodes cuts connections, or the other node restarts again and again.
+          description: The connections are reopened automatically. Something between the nodes drops them, or the peer keeps restarting.
           runbook: docs/runbook/alerts.md#a-link-is-faulty
 
   - name: novacron-machines
@@ -214,16 +214,16 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.vm }} on {{ $labels.instance }} should run and does not"
-          description: It does not start, hangs, or was paused by a full disk or a lost majority. `novacron vm show` says which.
+          summary: "{{ $labels.vm }} on {{ $labels.instance }} should be running but is not"
+          description: The VM fails to start, hangs, or was paused by a full disk or a lost quorum. `novacron vm show` shows which.
           runbook: docs/runbook/alerts.md#a-machine-does-not-run
 
       - alert: NovaCronVmCrashed
         expr: time() - novacron_vm_crash_timestamp_seconds < 900
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.vm }} on {{ $labels.instance }} ended without shutting down"
-          description: "`novacron vm show` says how it ended, and whether its policy has started it again."
+          summary: "{{ $labels.vm }} on {{ $labels.instance }} crashed"
+          description: "`novacron vm show` shows how the VM exited, and whether its restart policy restarted it."
           runbook: docs/runbook/alerts.md#a-machine-does-not-run
 
       - alert: NovaCronVmTakenOver
@@ -231,7 +231,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.vm }} on {{ $labels.instance }} was taken over from a lost node"
-          description: It starts as after a power cut. From a replica, it lacks what was written since the last round.
+          description: The VM boots as after a power cut. If it runs from a replica, writes since the last replication round are lost.
           runbook: docs/runbook/alerts.md#a-machine-was-taken-over
 
       - alert: NovaCronPoolFilling
@@ -240,15 +240,15 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "pool {{ $labels.pool }} of {{ $labels.instance }} has {{ $value | humanizePercentage }} free"
-          description: Machines are paused when their pool is full. Delete snapshots or images, or move machines away.
+          description: VMs are paused when their pool is full. Delete snapshots or images, or migrate VMs away.
           runbook: docs/runbook/alerts.md#a-pool-fills-up
 
       - alert: NovaCronMovesFailed
         expr: increase(novacron_vm_moves_total{result="failed"}[15m]) > 0
         labels: {severity: warning}
         annotations:
-          summary: "a machine failed to move away from {{ $labels.instance }}"
-          description: It stays where it was. `novacron task list --all` has the reason.
+          summary: "a VM failed to migrate from {{ $labels.instance }}"
+          description: The VM stays on its node. `novacron task list --all` shows the reason.
           runbook: docs/runbook/alerts.md#a-move-failed
 
       - alert: NovaCronReplicaBehind
@@ -257,7 +257,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "the replica of {{ $labels.vm }} on {{ $labels.instance }} is {{ $value | humanizeDuration }} old"
-          description: That much would be lost with its node. `novacron vm show` says what holds the replica back.
+          description: Newer writes would be lost if the node failed. `novacron vm show` shows why the replica is behind.
           runbook: docs/runbook/alerts.md#a-replica-is-old
 
       - alert: NovaCronReplicaMissing
@@ -266,7 +266,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.vm }} on {{ $labels.instance }} has waited an hour for its first replica"
-          description: No other node can take it, or the first copy is slow. `novacron vm show` says which.
+          description: No other node can hold the replica, or the initial copy is slow. `novacron vm show` shows which.
           runbook: docs/runbook/alerts.md#a-replica-is-old
 
   - name: novacron-cluster
@@ -276,8 +276,8 @@ groups:
         for: 1h
         labels: {severity: info}
         annotations:
-          summary: "{{ $labels.instance }} knows {{ $value }} nodes of an older release"
-          description: They take no machines from this one. `novacron nodes` names them.
+          summary: "{{ $labels.instance }} has {{ $value }} peers on an older release"
+          description: This node cannot place new VMs on them. `novacron nodes` lists them.
           runbook: docs/runbook/alerts.md#nodes-are-missing
 
       - alert: NovaCronDatabaseAway
@@ -285,8 +285,8 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} does not reach its database server"
-          description: "`novacron status` says why. The node reconnects by itself."
+          summary: "{{ $labels.instance }} cannot reach its database server"
+          description: "`novacron status` shows the cause. The node reconnects automatically."
           runbook: docs/runbook/database-away.md
 
       - alert: NovaCronCertificateExpiring
@@ -295,7 +295,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "the certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
-          description: It was not renewed. Once it has expired, other nodes refuse this one.
+          description: The certificate was not renewed. Once it expires, other nodes reject this node.
           runbook: docs/runbook/expired-certificate.md
 
       - alert: NovaCronClockStepped
@@ -303,7 +303,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "the clock of {{ $labels.instance }} jumped by {{ $value | humanizeDuration }}"
-          description: Certificates and tokens depend on it. Check it with `timedatectl`.
+          description: Certificates and tokens depend on the clock. Check it with `timedatectl`.
           runbook: docs/runbook/clock-set-back.md
 
   - name: novacron-monitoring
@@ -313,7 +313,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} cannot send alerts by {{ $labels.receiver }}"
-          description: "`novacron alerts test` says why."
+          description: "`novacron alerts test` shows the cause."
           runbook: docs/runbook/alerts.md#monitoring-loses-data
 
       - alert: NovaCronSpansDropped
@@ -321,5 +321,5 @@ groups:
         labels: {severity: info}
         annotations:
           summary: "{{ $labels.instance }} drops spans"
-          description: The collector is away, too slow, or rejects them. The log says why.
+          description: The collector is unavailable, too slow, or rejects the spans. See the log.
           runbook: docs/runbook/alerts.md#monitoring-loses-data

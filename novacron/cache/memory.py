@@ -75,8 +75,7 @@ class Load:
 class MemoryCache:
     """A cache of at most *max_bytes*, for use by one thread.
 
-    :meth:`get` and :meth:`delete` are async for the sake of the subclass on Redis; here they return
-    without a checkpoint.
+    :meth:`get` and :meth:`delete` are async for the Redis subclass; here they do not checkpoint.
 
     Args:
       ttl: default lifetime of a value in seconds, counted from the start of its loader.

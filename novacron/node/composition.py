@@ -125,7 +125,7 @@ def check_component_names(loaded: LoadedConfiguration) -> None:
                         key,
                         loaded.source(key),
                         "unknown component",
-                        "a name of " + ", ".join(known),
+                        "one of " + ", ".join(known),
                         f"boot.{field}.{guess}" if guess else "",
                     )
                 )

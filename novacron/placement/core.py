@@ -84,7 +84,7 @@ class Fleet:
         self.hosts = list(hosts)
         self.full = full
         self.outlook: Outlook | None = None
-        """Follows :meth:`put`. Whoever lets time pass or machines leave sets a new one."""
+        """Updated by :meth:`add_vm`. Replace it after time has passed or VMs have left."""
         self._terms = TERMS if terms is None else terms
         names = {name for host in self.hosts for name in host.free}
         self.free = {

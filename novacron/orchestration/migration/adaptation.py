@@ -17,10 +17,9 @@ from novacron.vm.storage.transfer import SnapshotFile
 
 
 class Adaptation:
-    """Which pool and which image here takes the place of each there.
+    """Maps the source's pools and images to their equivalents on this node.
 
-    Attributes:
-      stays: The source's pools that this node mounts too, each with its name here. Nothing in them is copied.
+    :attr:`shared_pools` has the local name of each source pool that this node also mounts.
     """
 
     def __init__(self, offer: Offer, images: Iterable[Image], pools: Sequence[Pool]) -> None:

@@ -189,7 +189,7 @@ class Drains:
             again = set()
             for machine in pending:
                 stayed.pop(machine.name, None)
-                context.progress(f"migrating {machine.name}", len(moved), total, "machines")
+                context.progress(f"migrating {machine.name}", len(moved), total, "VMs")
                 why, may_change = await self._evacuate(machine, arguments.to, context.task.caller)
                 if not why:
                     moved.append(machine.name)
