@@ -1,16 +1,16 @@
-"""The undo journal: what must be undone if this process dies, on disk before it is done.
+"""The undo journal: a write-ahead log of the side effects to roll back if this process dies.
 
-The newest checkpoint says what was pending when it was written; the journal says what changed since.
-One line an entry, each with its own checksum, appended and synced:
+The latest checkpoint lists the steps pending at that time; the journal holds the changes since.
+Each entry is one checksummed line, appended and synced:
 
-* ``owe``: an effect is about to be made. ``after`` is the mark of the checkpoint it comes after; a
-  later checkpoint makes it permanent or lists it itself, so the checkpoint's rename is the one
-  moment that decides, and nothing need be written here for it.
-* ``clear``: one step was undone, or its component took care of it.
+* ``owe``: a side effect is about to happen. ``after`` is the preceding checkpoint's mark. The next
+  checkpoint commits the step or lists it, so its rename is the only commit point.
 
-The last line is a checksum over all the others, overwritten by each append: a file that lost its
-end is told from one that never had it. What a damaged file still says is believed line by line,
-because undoing once too often is harmless and forgetting an effect is not.
+* ``clear``: a step was undone, or its component cleaned up.
+
+The last line is a checksum over all others, overwritten by each append, which detects truncation.
+The valid lines of a corrupt file are still used, because undoing twice is harmless and missing a
+side effect is not.
 """
 
 from __future__ import annotations
@@ -38,8 +38,10 @@ class UndoStep(Record):
     until_stop: bool
 
     def relocated(self, before: Path, now: Path) -> UndoStep | None:
-        """The step as it is for the data directory *now*, which is *before* moved or copied; None for
-        one that acts outside of it, where the other node may be running."""
+        """Return this step with its paths moved from *old_dir* to *new_dir*.
+
+        Returns None if it acts outside the data directory, where another node may be running.
+        """
         arguments = dict(self.arguments)
         for name, value in arguments.items():
             if not isinstance(value, str) or not os.path.isabs(value):
@@ -52,32 +54,31 @@ class UndoStep(Record):
 
     @classmethod
     def from_json(cls, data: Any) -> UndoStep:
-        """Raises DamagedFileError unless *data* has the shape of a step."""
+        """Build an undo step from JSON. Raises DamagedFileError if it is malformed."""
         try:
             step = cls._read(data)
         except TypeError as exc:
-            raise DamagedFileError("it holds a step that lacks something") from exc
+            raise DamagedFileError("an undo step is missing a field") from exc
         texts = (step.id, step.component, step.kind)
         if not all(isinstance(text, str) for text in texts) or not isinstance(step.arguments, dict):
-            raise DamagedFileError("it holds a step that is none")
+            raise DamagedFileError("an undo step has a field of the wrong type")
         return step
 
 
 class UndoJournal:
-    """The steps pending, in the order they were recorded. All methods block on the disk and may be
-    called from any thread.
+    """The pending undo steps, in recorded order. Methods block and are thread-safe.
 
-    ``damage`` says what was wrong with the file, None for a good one. A damaged file stays as it is
-    until :meth:`repair`, which must come before anything is recorded.
+    ``damage`` describes any corruption, or is None. Call :meth:`repair` on a corrupt file before
+    recording anything.
     """
 
     def __init__(
         self, path: Path, checkpoint: str | None = None, pending: Sequence[UndoStep] = ()
     ) -> None:
-        """*checkpoint*: the newest checkpoint's mark, and *pending* what it lists. Without one (None)
-        every step in the journal counts.
+        """Load the journal on top of the latest *checkpoint* mark and its *pending* steps.
 
-        Raises OSError: the file cannot be read.
+        Without a checkpoint, every step in the journal counts. Raises OSError if the file is
+        unreadable.
         """
         self._path = path
         self._mark = checkpoint or ""
@@ -101,7 +102,7 @@ class UndoJournal:
         self._checksum = zlib.crc32(data[: len(data) - len(end)])
         self._size = len(data) - len(end)
         if end != _end(self._checksum):
-            self.damage = self.damage or "its end is missing"
+            self.damage = self.damage or "the file is truncated"
             if lines or end:
                 self._read(end, checkpoint, last=True)
 
@@ -113,7 +114,7 @@ class UndoJournal:
     def add(
         self, component: str, kind: str, arguments: Mapping[str, Any], *, until_stop: bool
     ) -> UndoStep:
-        """Returns once the step is on disk; only then may the effect be made."""
+        """Durably record an undo step. Perform the side effect only after this returns."""
         with self._lock:
             self._sequence += 1
             step = UndoStep(
@@ -128,21 +129,20 @@ class UndoJournal:
         return step
 
     def clear(self, step_id: str) -> None:
-        """Forget one step; a step that is not pending is none of our business."""
+        """Remove a pending undo step; ignore an unknown id."""
         with self._lock:
             if step_id in self._steps:
                 self._append({"op": "clear", "id": step_id})
                 del self._steps[step_id]
 
     def commit(self, checkpoint: str, pending: Sequence[UndoStep]) -> None:
-        """The checkpoint with the mark *checkpoint* is on disk and lists *pending*. Writes nothing."""
+        """Note that the *checkpoint* listing *pending* is durable. Does not write to disk."""
         with self._lock:
             self._mark = checkpoint
             self._steps = {step.id: step for step in pending}
 
     def relocate(self, before: Path, now: Path) -> list[UndoStep]:
-        """Let every step act on the data directory *now*, see :meth:`UndoStep.relocated`; returns those
-        that do not concern it, which are pending no more."""
+        """Move all steps to *new_dir*; drop and return those that act outside the data directory."""
         left: list[UndoStep] = []
         with self._lock:
             for step in list(self._steps.values()):
@@ -154,13 +154,13 @@ class UndoJournal:
         return left
 
     def compact(self) -> None:
-        """Shrink the file to what is pending; when nothing is, it holds no entry."""
+        """Rewrite the journal with only the pending steps."""
         with self._lock:
             if self._lines > len(self._steps):
                 self._rewrite()
 
     def repair(self) -> None:
-        """Write a whole file in place of a damaged one."""
+        """Replace a corrupt journal file with a valid one."""
         with self._lock:
             self._rewrite()
             self.damage = None
@@ -174,7 +174,7 @@ class UndoJournal:
         try:
             self._apply(_decode(line), checkpoint)
         except DamagedFileError as exc:
-            # A damaged end is most often half an append; that it is missing says enough.
+            # A corrupt last line is usually a torn append, already reported as truncation.
             if not last:
                 self.damage = self.damage or str(exc)
 
@@ -189,15 +189,15 @@ class UndoJournal:
                 case "clear" if isinstance(entry["id"], str):
                     self._steps.pop(entry["id"], None)
                 case _:
-                    raise DamagedFileError("it holds an entry of an unknown kind")
+                    raise DamagedFileError("unknown journal entry type")
         except (KeyError, TypeError) as exc:
-            raise DamagedFileError("it holds an entry that lacks something") from exc
+            raise DamagedFileError("a journal entry is missing a field") from exc
 
     def _append(self, entry: Mapping[str, Any]) -> None:
         line = _encode(entry)
         checksum = zlib.crc32(line, self._checksum)
         if not self._exists:
-            # A file that appears whole: an empty one would look as if its end had been lost.
+            # Create the file atomically: an empty one would look truncated.
             write_durably(self._path, line + _end(checksum))
             self._exists = True
         else:
@@ -209,7 +209,7 @@ class UndoJournal:
                     raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), str(self._path))
                 os.fdatasync(self._descriptor)
             except OSError:
-                # The next append goes here again, and nobody may find half of this one.
+                # Restore the trailer, so that no partial entry remains.
                 with contextlib.suppress(OSError):
                     end = _end(self._checksum)
                     os.pwrite(self._descriptor, end, self._size)
@@ -244,8 +244,8 @@ def _end(checksum: int) -> bytes:
 def _decode(line: bytes) -> Any:
     text = line[9:-1]
     if line[-1:] != b"\n" or line[:9] != b"%08x " % zlib.crc32(text):
-        raise DamagedFileError("a checksum does not match")
+        raise DamagedFileError("checksum mismatch")
     try:
         return json.loads(text)
     except (ValueError, RecursionError) as exc:
-        raise DamagedFileError("it holds a line that is no entry") from exc
+        raise DamagedFileError("a journal line is not valid JSON") from exc

@@ -1,7 +1,7 @@
-"""The live view of a boot that takes its time: four phases, their components, what they wait for.
+"""The live terminal display of a slow boot: its phases and components.
 
-A thread waits for the boot to end; if it has not after the delay, the thread imports rich and
-draws until it does. The Trio thread only ever appends to a list and sets an event.
+If the boot has not ended after a delay, a thread imports rich and draws until it does. The Trio
+thread only appends to a list and sets an event.
 """
 
 from __future__ import annotations
@@ -18,8 +18,7 @@ if TYPE_CHECKING:
 
 _FRAME_SECONDS: Final = 0.1
 _END_SECONDS: Final = 1.0
-"""How long an end of the boot waits for the drawing thread to clear the view: one frame, or the
-import of rich if it is in the middle of that."""
+"""Time for the drawing thread to clear the view: one frame, or the import of rich."""
 
 _LOOKS: Final = {
     "failed": ("red", "✗", "x"),
@@ -31,23 +30,23 @@ _LOOKS: Final = {
     "ready": ("green", "✓", "+"),
     "stopped": ("dim", "■", "#"),
 }
-"""Style, glyph and ASCII glyph of each state. On a short terminal the first states are shown."""
+"""Style, glyph and ASCII glyph by state, in display priority for a short terminal."""
 
 
 class Row:
-    """One component as the view shows it."""
+    """One component's row in the live view."""
 
     def __init__(self, name: str) -> None:
         self.name: Final = name
         self.state = "pending"
         self.note = ""
         self.since = 0.0
-        """On the view's clock, since when it is in this state."""
+        """When the component entered this state, on the view's clock."""
         self.seconds: float | None = None
 
 
 class Picture:
-    """The state of the boot after the events so far. Pure: no clock, no output."""
+    """The boot's progress, built from its events. Uses no clock or I/O."""
 
     def __init__(self) -> None:
         self.phases: dict[str, list[Row]] = {}
@@ -80,7 +79,9 @@ class Picture:
                 note = f"attempt {event.attempt} failed: {what}"
                 self._change(event.name, "retrying", event.at, note, event.delay)
             case events.ComponentReady():
-                state, note = ("degraded", "on its fallback") if event.fallback else ("ready", "")
+                state, note = (
+                    ("degraded", "using its fallback") if event.fallback else ("ready", "")
+                )
                 self._change(event.name, state, event.at, note, event.seconds)
             case events.ComponentFailed():
                 what = clean(events.as_ours(event.error).what)
@@ -100,8 +101,10 @@ class Picture:
             row.state, row.note, row.since, row.seconds = state, note, at, seconds
 
     def lines(self, now: float, height: int) -> list[tuple[str, str, str]]:
-        """Style, glyph name and words of each line, at most *height* (at least 6): phases always,
-        then the components of the phase under way, those at work before those that are done."""
+        """Return the (style, state, text) lines to display, at most *height* (at least 6).
+
+        All phases are shown, then the current phase's components, active ones first.
+        """
         lines = [("bold", "", f"{self.headline}, {now:.1f} s")]
         room = max(height - 1 - len(self.phases), 1)
         for phase, rows in self.phases.items():
@@ -134,7 +137,7 @@ class Picture:
         if row.state == "starting":
             words += f"  {max(0.0, now - row.since):.1f} s"
         elif row.state == "retrying" and row.seconds is not None:
-            words += f"  again in {max(0.0, row.since + row.seconds - now):.1f} s"
+            words += f"  retry in {max(0.0, row.since + row.seconds - now):.1f} s"
         elif row.seconds is not None:
             words += f"  {row.seconds:.3f} s"
         if row.note:
@@ -143,7 +146,7 @@ class Picture:
 
 
 class LiveView:
-    """Draws a :class:`Picture` on a terminal until :meth:`stop`."""
+    """Draws the :class:`BootProgress` on a terminal until :meth:`stop`."""
 
     def __init__(self, stream: TextIO, style: Style, delay: float) -> None:
         self._stream: Final = stream
@@ -163,7 +166,7 @@ class LiveView:
         self._events.append(event)
 
     def stop(self) -> None:
-        """Clear the view; when this returns, the terminal is the caller's again."""
+        """Stop drawing and clear the view, releasing the terminal."""
         self._over.set()
         self._thread.join(_END_SECONDS)
 
@@ -173,7 +176,7 @@ class LiveView:
         try:
             self._draw()
         except (OSError, ValueError):
-            # The terminal went away; the view in the Trio thread finds out by itself.
+            # The terminal is gone; the view in the Trio thread detects that itself.
             return
 
     def _draw(self) -> None:

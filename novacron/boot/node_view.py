@@ -33,8 +33,7 @@ class UnknownComponentError(BootError, NotFoundError):
 
 
 class EngineView:
-    """Made before the components, because their constructors take it; bound to the engine's parts
-    before the first of them starts."""
+    """The node state and boot report; created before the components and bound before they start."""
 
     def __init__(self, boot_id: str, pid: int, started_at: float) -> None:
         self.boot_id = boot_id
@@ -63,7 +62,7 @@ class EngineView:
         self._units = runtime.units
 
     def advance(self, component: str, message: str, *, extend: float = 5.0) -> None:
-        """:class:`novacron.component.Progress`: moves the deadline of the attempt under way."""
+        """Report startup progress, extending the deadline of the component's current attempt."""
         if self._runtime is not None:
             self._runtime.advance(self._units[component], message, extend)
 
@@ -78,7 +77,8 @@ class EngineView:
         }
 
     def publish_address(self, kind: str, address: str) -> None:
-        self.addresses = {**self.addresses, kind: address}  # Readers keep the old one to compare.
+        # Copy: readers compare with the old one.
+        self.addresses = {**self.addresses, kind: address}
 
     @property
     def state(self) -> NodeState:
@@ -87,7 +87,7 @@ class EngineView:
         return self.stage
 
     def degraded(self) -> list[JsonObject]:
-        """The components that are degraded or down, and why."""
+        """Return the degraded or failed components, with reasons."""
         found: list[JsonObject] = []
         for unit in self._units.values():
             if unit.serving and unit.state is not ComponentState.DEGRADED:
@@ -117,11 +117,11 @@ class EngineView:
         return [unit.status() for unit in self._units.values()]
 
     def component(self, name: str) -> ComponentStatus:
-        """Raises UnknownComponentError."""
+        """Return a component's status by name. Raises UnknownComponentError."""
         unit = self._units.get(name)
         if unit is None:
             raise UnknownComponentError(
-                f"there is no component {name}", remedy="use one of: " + ", ".join(self._units)
+                f"unknown component {name}", remedy="use one of: " + ", ".join(self._units)
             )
         return unit.status()
 
@@ -141,7 +141,7 @@ class EngineView:
 
     def alive(self) -> bool:
         return self.stage not in (NodeState.FAILED, NodeState.STOPPED) and not any(
-            # One that is being restarted within its budget is no reason to kill the process.
+            # A component restarting within its limit is no reason to kill the process.
             unit.criticality is Criticality.CRITICAL
             and unit.state in (ComponentState.FAILED, ComponentState.SKIPPED)
             and not unit.restoring
@@ -180,8 +180,7 @@ class EngineView:
         }
 
     def _critical_path(self) -> tuple[list[str], float | None]:
-        """Names on the longest chain, phase by phase, and how much of the possible speed-up the
-        boot got: the critical path's length over the time the phases really took."""
+        """Return the components on the critical path, and the boot's parallel efficiency."""
         took = {
             unit.name: unit.ready - unit.started
             for unit in self._units.values()

@@ -1,9 +1,8 @@
-"""Tells systemd how the node does: the sd_notify(3) datagram protocol, without libsystemd.
+"""Service status notifications to systemd: the sd_notify(3) protocol, without libsystemd.
 
-The boot must not fail, or wait, because the service manager is deaf: every send is non-blocking, an
-error is logged once and forgotten. The two messages whose loss would cost the node its life
-(``READY``, ``STOPPING``) are kept and sent again from :meth:`Notifier.run` when the manager's
-socket was full.
+An unresponsive service manager must not fail or delay the boot, so sends are non-blocking and
+errors are logged once. Essential messages (``READY``, ``RELOADING``, ``STOPPING``) are queued when
+the socket is full, and resent by :meth:`Notifier.run`.
 """
 
 from __future__ import annotations
@@ -21,19 +20,21 @@ from novacron.boot import events
 _log = logging.getLogger("novacron.boot.notify")
 
 _PENDING_LIMIT: Final = 8
-"""Messages kept while the socket is full; the oldest goes first, its news being stale."""
+"""Messages queued while the socket is full; the oldest is dropped first."""
 _RESEND_SECONDS: Final = 0.1
 _MARGIN: Final = 2
-"""Times what ``Progress.advance`` grants an attempt: here a late datagram would cost the whole node."""
+"""Safety factor on timeout extensions: a late datagram would get the whole node killed."""
 _FULL: Final = (BlockingIOError, InterruptedError)
 
 
 class Notifier:
-    """Speaks to one service manager; silent when there is none. :meth:`close` it."""
+    """An sd_notify client; a no-op without a service manager. Call :meth:`close` when done."""
 
     def __init__(self, address: str | None, *, watchdog_seconds: float | None = None) -> None:
-        """*address*: ``NOTIFY_SOCKET``, a path or an abstract name (``@…``); None is no manager.
-        *watchdog_seconds*: how long systemd waits for a sign of life before it kills us."""
+        """Create a notifier for the ``NOTIFY_SOCKET`` *address*: a path, ``@name``, or None.
+
+        *watchdog_seconds* is systemd's watchdog timeout.
+        """
         self._address: bytes | str | None = None
         if address is not None:
             if address[:1] == "@":
@@ -42,7 +43,7 @@ class Notifier:
                 self._address = address
             else:
                 _log.warning(
-                    "NOTIFY_SOCKET is neither a path nor an abstract name, systemd hears nothing",
+                    "NOTIFY_SOCKET is neither a path nor an abstract name; systemd notifications are disabled",
                     extra={"notify_socket": address},
                 )
         self._watchdog_seconds = watchdog_seconds if self._address is not None else None
@@ -53,8 +54,10 @@ class Notifier:
 
     @classmethod
     def from_environment(cls, environment: MutableMapping[str, str] | None = None) -> Notifier:
-        """Read ``NOTIFY_SOCKET``, ``WATCHDOG_USEC`` and ``WATCHDOG_PID`` **and remove them**: a
-        child process that inherits them could speak in the node's name."""
+        """Create a notifier from ``NOTIFY_SOCKET``, ``WATCHDOG_USEC`` and ``WATCHDOG_PID``.
+
+        The variables are **removed**, so that child processes cannot notify on the node's behalf.
+        """
         source = os.environ if environment is None else environment
         address = source.pop("NOTIFY_SOCKET", None) or None
         watchdog = source.pop("WATCHDOG_USEC", None)
@@ -68,33 +71,33 @@ class Notifier:
 
     @property
     def ping_interval(self) -> float | None:
-        """Seconds between two signs of life: half of what the manager waits, as it asks for."""
+        """Seconds between watchdog pings: half the timeout, as systemd recommends."""
         return None if self._watchdog_seconds is None else self._watchdog_seconds / 2
 
     def ready(self, status: str = "") -> None:
         self._send("READY=1", status=status, keep=True)
 
     def status(self, status: str) -> None:
-        """One line for ``systemctl status``."""
+        """Send the status line shown by ``systemctl status``."""
         self._send(status=status)
 
     def stopping(self, status: str = "") -> None:
         self._send("STOPPING=1", status=status, keep=True)
 
     def reloading(self) -> None:
-        """A reload has begun; :meth:`ready` ends it."""
+        """Notify systemd that a reload has begun; :meth:`ready` ends it."""
         microseconds = time.clock_gettime_ns(time.CLOCK_MONOTONIC) // 1000
         self._send("RELOADING=1", f"MONOTONIC_USEC={microseconds}", keep=True)
 
     def extend_timeout(self, seconds: float) -> None:
-        """Ask for *seconds* from now for the start or stop under way."""
+        """Extend systemd's current start or stop timeout to *seconds* from now."""
         self._send(f"EXTEND_TIMEOUT_USEC={math.ceil(seconds * 1e6)}")
 
     async def run(self, alive: Callable[[], bool]) -> None:
-        """Ping the watchdog while *alive* says so, and resend what found the socket full.
+        """Ping the systemd watchdog while *alive* returns true, and resend queued messages.
 
-        Returns at once without a manager; otherwise runs until cancelled. A loop that no longer
-        turns, or a node that is not alive, misses its ping, and systemd restarts it.
+        Runs until cancelled, or returns immediately without a service manager. A blocked event loop
+        or a dead node misses its ping, and systemd restarts it.
         """
         if not self.enabled:
             return
@@ -109,12 +112,12 @@ class Notifier:
                 next_ping = trio.current_time() + interval
             self._flush()
             wake = math.inf if interval is None else next_ping
-            # Also when nothing is pending now: an event may leave something at any moment.
+            # Wake up even with nothing pending: an event may queue a message at any time.
             pause = _RESEND_SECONDS if self._pending else 1.0
             await trio.sleep_until(min(wake, trio.current_time() + pause))
 
     def listen(self, event: events.Event) -> None:
-        """A listener for the engine: turns what happens into messages."""
+        """Translate a boot event into sd_notify messages."""
         if not self.enabled:
             return
         match event:
@@ -138,7 +141,7 @@ class Notifier:
             case events.ComponentLost():
                 self.status(f"Degraded: {event.name} is down")
             case events.ComponentRestored():
-                self.status(f"{event.name} is back. {self._ready_status}")
+                self.status(f"{event.name} recovered. {self._ready_status}")
             case events.BootFailed():
                 self.status(f"Boot failed: {event.failure.get('what', '')}")
             case events.NodeStopping():
@@ -163,7 +166,7 @@ class Notifier:
             lines = (*lines, "STATUS=" + " ".join(status.split()))
         self._flush()
         datagram = "\n".join(lines).encode(errors="replace")
-        # Nothing overtakes a kept message: STOPPING before READY would be a lie.
+        # Preserve order: STOPPING must not overtake a queued READY.
         if (self._pending or not self._try(datagram)) and keep:
             self._pending = [*self._pending, datagram][-_PENDING_LIMIT:]
 
@@ -172,7 +175,7 @@ class Notifier:
             del self._pending[0]
 
     def _try(self, datagram: bytes) -> bool:
-        """Send, or say that the socket is full. Any other trouble counts as sent: see above."""
+        """Send a datagram; return False if the socket is full. Other errors count as sent."""
         assert self._address is not None
         try:
             if self._socket is None:
@@ -184,12 +187,12 @@ class Notifier:
         except OSError as exc:
             if not self._complained:
                 self._complained = True
-                _log.warning("systemd cannot be notified", extra={"why": str(exc)})
+                _log.warning("cannot notify systemd", extra={"why": str(exc)})
         return True
 
 
 def watchdog_seconds(usec: str | None, owner: str | None, pid: int) -> float | None:
-    """The timeout that ``WATCHDOG_USEC`` and ``WATCHDOG_PID`` set for process *pid*, if any."""
+    """Return the watchdog timeout for *pid* from ``WATCHDOG_USEC`` and ``WATCHDOG_PID``, if any."""
     if usec is None or not usec.isascii() or not usec.isdecimal() or int(usec) == 0:
         return None
     if owner is not None and owner != str(pid):

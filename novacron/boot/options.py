@@ -17,11 +17,11 @@ DEFAULT_DEADLINES: Mapping[Phase, float] = MappingProxyType(
         Phase.POST_INIT: 10.0,
     }
 )
-"""Seconds; the maxima of the design's table."""
+"""The per-phase maximums from the design."""
 
 
 class StopBudget(Record):
-    """Seconds for the three steps of a stop."""
+    """Timeouts in seconds for the three steps of a stop."""
 
     drain: float = 30.0
     cleanup: float = 10.0
@@ -29,8 +29,7 @@ class StopBudget(Record):
 
 
 class HealthOptions(Record):
-    """Seconds between checks, seconds an answer is reused, deep failures in a row that count as
-    the component's failure."""
+    """Health check intervals and cache lifetime in seconds, and the failure threshold."""
 
     interval: float = 10.0
     deep_interval: float = 30.0
@@ -46,6 +45,6 @@ class EngineOptions(Record):
     total: float = 30.0
     stop: StopBudget = StopBudget()
     health: HealthOptions | None = HealthOptions()
-    """None runs no continuous checks."""
+    """None disables periodic health checks."""
     start_timeouts: Mapping[str, float] = MappingProxyType({})
     """Seconds by component name, replacing the class's ``start_timeout``."""

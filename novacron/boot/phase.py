@@ -1,4 +1,4 @@
-"""One phase of the boot: starts its units as the schedule allows and knows when all are settled."""
+"""One boot phase: starts its units according to the schedule and signals when all are settled."""
 
 from __future__ import annotations
 
@@ -27,10 +27,10 @@ Abort = Callable[[Unit, BaseException], None]
 
 
 class PhaseRun:
-    """Call :meth:`begin`, then wait for ``done``.
+    """One run of a boot phase. Call :meth:`begin`, then wait for ``done``.
 
-    *abort* is called, perhaps more than once, for a critical unit that cannot serve; nothing more
-    is launched after the first call.
+    *abort* is called, possibly more than once, when a critical unit fails; nothing is launched
+    after that.
     """
 
     def __init__(
@@ -41,7 +41,7 @@ class PhaseRun:
         deadline: float,
         abort: Abort,
     ) -> None:
-        """*deadline* is absolute, in Trio's clock."""
+        """Prepare the phase; *deadline* is absolute, on Trio's clock."""
         self._runtime = runtime
         self._phase = phase
         self._units = {unit.name: unit for unit in units}
@@ -64,7 +64,7 @@ class PhaseRun:
             self.done.set()
 
     def _pump(self) -> None:
-        """Launch what may start; re-entered by units that settle at once, hence the flag."""
+        """Launch the queued units. The flag guards against re-entry by units that settle at once."""
         if self._pumping:
             return
         self._pumping = True
@@ -87,8 +87,8 @@ class PhaseRun:
     def _skip(self, unit: Unit, missing: Unit) -> None:
         error = DependencyFailedError(
             f"{unit.name} was not started",
-            why=f"it requires {missing.name}, which is not available",
-            remedy=f"see why {missing.name} failed",
+            why=f"its dependency {missing.name} is unavailable",
+            remedy=f"check why {missing.name} failed",
         )
         unit.note_failure(error, self._runtime.at())
         if self._runtime.has_fallback(unit):
@@ -101,7 +101,7 @@ class PhaseRun:
         self.settled(unit)
 
     def settled(self, unit: Unit) -> None:
-        """The start of *unit* is over."""
+        """Handle the end of a unit's startup, and launch the units that it unblocks."""
         self._starting.discard(unit)
         self._unsettled -= 1
         if not unit.serving and unit.criticality is Criticality.CRITICAL and not unit.stop_asked:
@@ -114,10 +114,10 @@ class PhaseRun:
             self.done.set()
 
     def expire(self) -> None:
-        """The deadline passed: nothing more is launched, and what never got its turn has failed.
+        """Handle the phase deadline: launch nothing more, and fail the units that never started.
 
-        What is starting has the same deadline and ends by itself, unless it does not react to
-        cancellation; a critical one of those aborts the boot here.
+        Starting units share the deadline and end by themselves, unless they ignore cancellation; a
+        critical one then aborts the boot.
         """
         self._aborted = True
         for unit in self._units.values():
@@ -129,7 +129,7 @@ class PhaseRun:
                     unit.move(ComponentState.SKIPPED)
                     self._runtime.publish(
                         events.ComponentSkipped(
-                            unit.name, f"phase {self._phase} ran out of time", self._runtime.at()
+                            unit.name, f"phase {self._phase} timed out", self._runtime.at()
                         )
                     )
                 if unit.criticality is Criticality.CRITICAL:
@@ -138,18 +138,18 @@ class PhaseRun:
     def _timeout_of(self, unit: Unit) -> PhaseTimeoutError:
         entered = unit in self._starting
         why = (
-            "it was still starting and does not react to cancellation"
+            "the component was still starting and ignored cancellation"
             if entered
-            else "it was still waiting for its dependencies or for a free slot"
+            else "the component was still waiting for its dependencies or for a free slot"
         )
         return PhaseTimeoutError(
             f"{unit.name} did not become ready before the deadline of phase {self._phase}",
             why=why,
-            remedy="see what took the time with --analyze blame, or allow the phase longer",
+            remedy="find the slow component with --analyze blame, or raise the phase deadline",
             key=f"boot.deadlines.{self._phase}",
         )
 
     @property
     def longest_stop(self) -> float:
-        """Seconds that units cut off by the deadline may need to shut down."""
+        """The longest stop timeout among the units that are still starting."""
         return max((u.component.stop_timeout for u in self._starting), default=0.0)

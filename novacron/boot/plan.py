@@ -15,10 +15,9 @@ def plan(
     options: EngineOptions,
     durations: Mapping[str, float] | None = None,
 ) -> JsonObject:
-    """The plan as a JSON object. Times are seconds from the start of the first phase.
+    """Return the boot plan as JSON, with times in seconds from the start of the first phase.
 
-    *durations*: seconds each component took in an earlier boot; without them the plan knows the
-    order and the limits, and ``expected`` is null.
+    *durations* holds each component's seconds in an earlier boot; without it, ``expected`` is null.
     """
     by_name = {one.name: one for one in definitions}
     retry = options.retry
@@ -75,7 +74,7 @@ def plan(
 
 
 def as_text(value: JsonObject) -> str:
-    """The plan for a person."""
+    """Format the boot plan as text."""
     lines = [
         f"Schedule {value['schedule']}, at most {value['max_concurrency']} components at once.",
         "Retries after "
@@ -99,7 +98,7 @@ def as_text(value: JsonObject) -> str:
             )
     lines.append("")
     if value["expected"] is not None:
-        lines.append(f"Expected, by the last boot's times: {value['expected']:.3f} s.")
+        lines.append(f"Expected, based on the last boot: {value['expected']:.3f} s.")
     lines.append(f"Worst case: {value['worst_case']:g} s; then the boot is rolled back.")
-    lines.append("A name with ? is optional: waited for, and done without if it fails.")
+    lines.append("? marks an optional dependency: it is waited for, but its failure is tolerated.")
     return "\n".join(lines) + "\n"

@@ -1,10 +1,9 @@
-"""When the kernel started this process, which is where a boot's clock begins.
+"""The process start time, from which boot times are measured.
 
-The kernel publishes the start (the fork) in clock ticks of 10 ms, rounded down
-(proc_pid_stat(5), field 22). That alone would make every boot look up to 10 ms longer than it was.
-The main thread's own time narrows it: a thread is running, waiting for a CPU, or asleep, so the
-process cannot have started later than *now - run time - run-queue delay*, and a process that never
-slept started exactly then. Measured against the parent's clock, this lands within 0.3 ms.
+The kernel reports the fork time rounded down to a 10 ms tick (proc_pid_stat(5), field 22), which
+would inflate every boot by up to 10 ms. The main thread's accounting refines it: the process
+started no later than *now - run time - run-queue delay*, and exactly then if it never slept.
+Measured against the parent's clock, this is accurate to 0.3 ms.
 """
 
 from __future__ import annotations
@@ -19,21 +18,21 @@ _NANOSECONDS: Final = 1_000_000_000
 
 
 class ProcessStart(Record):
-    """The start on three clocks. ``uncertainty`` is seconds by which the true start may be later."""
+    """The process start time; the true start may be up to ``uncertainty`` seconds later."""
 
     wall: float
     monotonic: float
     uncertainty: float
 
     def elapsed(self) -> float:
-        """Seconds from the process start to now."""
+        """Return the seconds since the process started."""
         return time.monotonic() - self.monotonic
 
 
 def process_start() -> ProcessStart:
-    """Read the start; call it from the main thread, early: sleeping makes it less exact.
+    """Determine when this process started. Call early from the main thread, for accuracy.
 
-    Where /proc does not say (no procfs mounted), the process counts as started now.
+    Without procfs, the current time is used.
     """
     try:
         with open("/proc/self/stat", "rb") as file:
@@ -42,8 +41,7 @@ def process_start() -> ProcessStart:
         return ProcessStart(time.time(), time.monotonic(), 0.0)
     tick = _NANOSECONDS // os.sysconf("SC_CLK_TCK")
     earliest = int(stat[stat.rindex(b")") + 2 :].split()[19]) * tick
-    # The clocks before the time accounted for: a process that is held up between the two readings
-    # then looks older than it is, never younger.
+    # Read the clocks before the CPU accounting, so a delay in between can only overstate the age.
     monotonic, wall = time.monotonic(), time.time()
     now = time.clock_gettime_ns(time.CLOCK_BOOTTIME)
     try:
@@ -58,10 +56,10 @@ def process_start() -> ProcessStart:
 
 
 def narrow(earliest: int, tick: int, now: int, busy: int) -> tuple[int, int]:
-    """Start and its uncertainty from the tick it fell in and the time accounted for since.
+    """Return the process start and its uncertainty from its clock tick and *busy* time, in ns.
 
-    When more than a tick was slept away the accounted time says nothing, and the start of the tick
-    is taken: a boot may look longer than it was, never shorter. All arguments in nanoseconds.
+    If the thread slept for more than a tick, the start of the tick is used, so a boot is never
+    under-reported.
     """
     latest = now - busy
     if earliest <= latest < earliest + tick:
@@ -72,5 +70,5 @@ def narrow(earliest: int, tick: int, now: int, busy: int) -> tuple[int, int]:
 
 
 def span(name: str, start: float, end: float) -> dict[str, Any]:
-    """An entry of the report's prelude; seconds since the process start."""
+    """Build a prelude entry for the boot report, in seconds since process start."""
     return {"name": name, "start": round(start, 6), "end": round(end, 6)}

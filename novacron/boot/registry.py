@@ -23,7 +23,7 @@ PHASES = tuple(Phase)
 
 
 class InjectionError(GraphError):
-    """A constructor asks for something nobody provides."""
+    """A constructor parameter has no provider."""
 
     code = "boot.graph.injection"
 
@@ -44,7 +44,7 @@ class Definition(Record):
 
 
 def phase_edges(definitions: Iterable[Definition], phase: Phase) -> Edges:
-    """The dependencies among the components of one phase."""
+    """Return the dependencies among the components of one phase."""
     return within({one.name: one.dependencies for one in definitions if one.phase is phase})
 
 
@@ -53,12 +53,10 @@ def construct(
     values: Mapping[Any, object],
     criticality: Mapping[str, Criticality | str] | None = None,
 ) -> list[Definition]:
-    """Check the graph of *components*, then call every constructor, dependencies first.
+    """Validate the component graph, then construct each component, dependencies first.
 
-    *values* maps a type to the object that a parameter of exactly that type gets. *criticality*
-    overrides the classes' own, by component name.
-
-    Raises GraphError before anything is constructed.
+    *values* maps a type to the object injected for parameters of exactly that type. *criticality*
+    holds overrides by component name. GraphError is raised before anything is constructed.
     """
     classes: dict[str, type[Component]] = {}
     for cls in components:
@@ -66,7 +64,7 @@ def construct(
             raise DuplicateComponentError(
                 f"component {cls.name} is registered twice",
                 why=f"by {_where(classes[cls.name])} and by {_where(cls)}",
-                remedy="give one of them another name",
+                remedy="rename one of the components",
             )
         classes[cls.name] = cls
     overrides = {name: Criticality(value) for name, value in (criticality or {}).items()}
@@ -100,13 +98,13 @@ def construct(
 
 
 def _parameters(cls: type[Component], known: set[Any]) -> dict[str, tuple[Any, bool]]:
-    """The parameters of the constructor that are injected: type, and whether None will do."""
+    """Return the constructor's injected parameters as name -> (type, is optional)."""
     try:
         hints = typing.get_type_hints(cls.__init__)
     except NameError as exc:
         raise InjectionError(
-            f"component {cls.name} cannot be constructed",
-            why=f"a hint of its constructor cannot be read: {exc}",
+            f"cannot construct component {cls.name}",
+            why=f"cannot resolve a type hint of its constructor: {exc}",
             remedy="import that type at run time, not only for type checkers",
         ) from exc
     found = {}
@@ -118,8 +116,8 @@ def _parameters(cls: type[Component], known: set[Any]) -> dict[str, tuple[Any, b
             continue
         if kind not in known and not optional:
             raise InjectionError(
-                f"component {cls.name} cannot be constructed",
-                why=f"its parameter {name} wants {_name_of(kind)}, which nobody provides",
+                f"cannot construct component {cls.name}",
+                why=f"no provider of {_name_of(kind)} for parameter {name}",
                 remedy="register that component, provide that value, or make it `| None`",
             )
         found[name] = kind, optional
@@ -131,12 +129,12 @@ def _check_phases(cls: type[Component], dependency: type[Component]) -> None:
         raise GraphError(
             f"component {cls.name} (phase {cls.phase}) depends on {dependency.name}",
             why=f"{dependency.name} starts in the later phase {dependency.phase}",
-            remedy="move one of them to another phase",
+            remedy="move one of the components to another phase",
         )
 
 
 def _strip_none(hint: Any) -> tuple[Any, bool]:
-    """``X | None`` → (X, True); anything else → (itself, False)."""
+    """Return ``(X, True)`` for the type hint ``X | None``, otherwise ``(hint, False)``."""
     if typing.get_origin(hint) in (typing.Union, types.UnionType):
         arguments = [a for a in typing.get_args(hint) if a is not type(None)]
         if len(arguments) == 1 and len(typing.get_args(hint)) == 2:

@@ -1,4 +1,4 @@
-"""The boot report as it is read back: its fields, checked against their types.
+"""The boot report's schema, parsing and validation.
 
 Every time in it is in seconds since the kernel started the process, unless a field says otherwise.
 ``docs/reference/boot-report.md`` describes the fields; :mod:`novacron.boot.node_view` writes them.
@@ -16,7 +16,7 @@ PHASES: Final = ("pre_init", "core", "services", "post_init")
 
 
 class ErrorFields(TypedDict):
-    """An error as an operator reads it."""
+    """The user-facing fields of an error."""
 
     error: str
     what: str
@@ -36,7 +36,7 @@ class Attempt(TypedDict):
 
 
 class ComponentRecord(TypedDict):
-    """One component's boot. *stopped* is when its shutdown was over, null while it serves."""
+    """One component's boot record. *stopped* is when its shutdown ended; null while running."""
 
     name: str
     phase: str
@@ -105,7 +105,7 @@ class ReportFields(TypedDict):
 
 
 class ReportError(BootError, InvalidError):
-    """A boot report cannot be read: damaged, cut short, or of a version this code does not know."""
+    """A boot report is corrupt, truncated, or of an unsupported version."""
 
     code = "boot.report"
 
@@ -129,7 +129,7 @@ class Report:
 
     @classmethod
     def from_json(cls, value: Any) -> Self:
-        """Check *value*'s shape and wrap it; unknown fields are kept, so newer reports read.
+        """Validate and wrap a JSON boot report; unknown fields are preserved for compatibility.
 
         Raises:
           ReportError: *value* is not a boot report this code understands.
@@ -138,8 +138,8 @@ class Report:
         if type(version) is int and version != VERSION:
             raise ReportError(
                 "cannot read the boot report",
-                why=f"it has version {version}, this code reads version {VERSION}",
-                remedy="analyse it with the release that wrote it",
+                why=f"unsupported report version {version}, expected {VERSION}",
+                remedy="analyze the report with the release that wrote it",
             )
         for why in _mismatches(value, ReportFields, "report"):
             raise ReportError("cannot read the boot report", why=why)
@@ -147,16 +147,12 @@ class Report:
 
     @classmethod
     def loads(cls, text: str | bytes) -> Self:
-        """Parse JSON text.
-
-        Raises:
-          ReportError: it is not JSON, or not a boot report.
-        """
+        """Parse a boot report from JSON text. Raises ReportError if it is invalid."""
         try:
             value = json.loads(text)
-        # RecursionError: "[[[[…" from a damaged file; the parser gives up, the reader must not.
+        # Deep nesting in a corrupt file raises RecursionError.
         except (ValueError, RecursionError) as exc:
-            raise ReportError("cannot read the boot report", why=f"it is not JSON ({exc})") from exc
+            raise ReportError("cannot read the boot report", why=f"invalid JSON ({exc})") from exc
         return cls.from_json(value)
 
     def dumps(self, *, indent: int | None = None) -> str:
@@ -164,7 +160,7 @@ class Report:
 
     @property
     def last_moment(self) -> float:
-        """The greatest time in the report: where its time axis ends."""
+        """The latest time in the report, where its time axis ends."""
         moments = [0.0, self.seconds or 0.0]
         moments += [record["end"] for record in self.prelude]
         moments += [phase["end"] or phase["start"] for phase in self.phases]
@@ -174,7 +170,7 @@ class Report:
 
 
 def finished(component: ComponentRecord) -> float | None:
-    """When the component's start was over, well or badly; None while it runs or never began."""
+    """Return when a component's startup succeeded or failed; None if unfinished or not begun."""
     if component["ready"] is not None:
         return component["ready"]
     if component["attempts"]:
@@ -183,13 +179,13 @@ def finished(component: ComponentRecord) -> float | None:
 
 
 def _mismatches(value: Any, kind: Any, where: str) -> Iterator[str]:
-    """A sentence for each place in *value* that is not of the type *kind*."""
+    """Yield a message for each part of *value* that does not match the type *kind*."""
     if isinstance(kind, UnionType):  # Always `X | None`.
         if value is None:
             return
         kind = get_args(kind)[0]
     expected = dict if is_typeddict(kind) else get_origin(kind) or kind
-    # Exact types: bool is an int to isinstance, but `true` is no time.
+    # Compare exact types: isinstance would accept a bool as an int.
     if type(value) is not expected and (type(value), expected) != (int, float):
         yield f"{where} is {type(value).__name__}, not {expected.__name__}"
     elif expected is float and not abs(value) < 1e300:

@@ -1,7 +1,6 @@
 """The reports of the last boots: ``boot/reports/<UTC time>-<boot id>.json``.
 
-A report is evidence, so a file that was cut short, zeroed or had a bit flipped is never taken for
-one: each carries a CRC-32, and what does not match goes to the quarantine and is named.
+Each report carries a CRC-32; a truncated or corrupt file is quarantined and reported.
 """
 
 from __future__ import annotations
@@ -22,22 +21,22 @@ _STAMP_FORMAT: Final = "%Y%m%dT%H%M%S"
 
 
 class ReportNotFoundError(ReportError, NotFoundError):
-    """No kept report matches what was asked for."""
+    """No stored boot report matches the selector."""
 
     code = "boot.report.not_found"
 
 
 class ReportStore:
-    """The reports of one data directory. Blocks on the disk: use it in a worker thread."""
+    """The boot reports of one data directory. Methods block; use a worker thread."""
 
     def __init__(self, data_directory: DataDirectory, keep: int = 10) -> None:
-        """*keep*: reports that stay, newest first (``boot.keep_reports``)."""
+        """Open the store, which retains the latest *keep* reports (``boot.keep_reports``)."""
         self._data_directory = data_directory
         self.directory: Final = data_directory.boot / "reports"
         self.keep: Final = keep
 
     def write(self, report: Report) -> Path:
-        """Keep *report* durably and remove those past ``keep``. Writing a boot again replaces it.
+        """Durably save or replace a boot's report, and delete reports beyond the retention limit.
 
         Raises:
           OSError: the disk is full or read-only; nothing was removed.
@@ -53,7 +52,7 @@ class ReportStore:
         return path
 
     def paths(self) -> list[Path]:
-        """The kept reports' files, newest boot first; empty where nothing was kept yet."""
+        """List the stored report files, newest first."""
         try:
             found = list(self.directory.glob("[0-9]*-*.json"))
         except OSError:
@@ -61,11 +60,11 @@ class ReportStore:
         return sorted(found, key=lambda path: path.name, reverse=True)
 
     def read(self, path: Path) -> Report:
-        """Read one report; a damaged file is moved to the quarantine.
+        """Read one boot report, quarantining the file if it is corrupt.
 
         Raises:
-          ReportError: it is damaged; the message says where it lies now.
-          ReportNotFoundError: there is no such file.
+          ReportError: The file is corrupt; the message says where it was moved.
+          ReportNotFoundError: The file does not exist.
         """
         try:
             return read_report(path, checksum_needed=True)
@@ -77,11 +76,11 @@ class ReportStore:
             except OSError as failure:
                 exc.remedy = f"remove {path}; it could not be quarantined ({failure.strerror})"
             else:
-                exc.remedy = f"nothing needs doing, the file was set aside as {moved}"
+                exc.remedy = f"no action is needed; the file was moved to {moved}"
             raise
 
     def newest(self, count: int | None = None) -> tuple[list[Report], list[ReportError]]:
-        """The newest *count* readable reports, newest first, and what was wrong with others."""
+        """Return the latest *count* readable reports, newest first, and the errors for any others."""
         reports: list[Report] = []
         problems: list[ReportError] = []
         for path in self.paths():
@@ -94,12 +93,11 @@ class ReportStore:
         return reports, problems
 
     def find(self, selector: str) -> Report:
-        """*selector*: ``-1`` the newest boot, ``-2`` the one before, …; the beginning of a boot id;
-        or the path of a report file.
+        """Find a boot report by position (``-1`` is the latest), boot id prefix, or file path.
 
         Raises:
-          ReportNotFoundError: nothing matches, or an id's beginning matches two boots.
-          ReportError: the file is damaged.
+          ReportNotFoundError: Nothing matches, or the id prefix is ambiguous.
+          ReportError: The file is corrupt.
         """
         paths = self.paths()
         if selector.startswith("-") and selector[1:].isdecimal() and int(selector[1:]) > 0:
@@ -107,7 +105,7 @@ class ReportStore:
             if position > len(paths):
                 raise ReportNotFoundError(
                     f"no boot report {selector}",
-                    why=f"{_count(len(paths))} kept in {self.directory}",
+                    why=f"{_count(len(paths))} stored in {self.directory}",
                     remedy="boot once, or choose another data directory with --data-dir"
                     if not paths
                     else f"choose one of -1 to -{len(paths)}",
@@ -121,16 +119,15 @@ class ReportStore:
         if len(matches) != 1:
             known = ", ".join(_boot_id(path)[:8] for path in (matches or paths)[:10])
             raise ReportNotFoundError(
-                f"no single boot report {selector!r}",
-                why=f"{len(matches)} boots have an id that begins so",
+                f"no unique boot report matches {selector!r}",
+                why=f"{len(matches)} boot ids have this prefix",
                 remedy=f"choose one of {known}" if known else "boot once first",
                 key="boot.keep_reports",
             )
         return self.read(matches[0])
 
     def _stamp(self, report: Report, paths: list[Path]) -> str:
-        """File names must sort by boot even if the clock was set back in between: a stamp never
-        comes before the newest one there. The report itself holds the true time."""
+        """Return the file name timestamp, always after the latest one even if the clock went back."""
         stamp = _format_stamp(report.started)
         if paths and (newest := paths[0].name.rpartition("Z-")[0]) >= stamp[:-1]:
             stamp = _next_stamp(newest) or stamp
@@ -138,18 +135,18 @@ class ReportStore:
 
 
 def encode(report: Report) -> bytes:
-    """The report as a file's content: one JSON object, its checksum last."""
+    """Serialize a boot report as one JSON object with a trailing checksum field."""
     body = report.dumps()
     crc = f"{zlib.crc32(body.encode()):08x}"
     return f'{body[:-1]}, "{_CHECKSUM}": "crc32:{crc}"}}\n'.encode()
 
 
 def read_report(path: Path, *, checksum_needed: bool = False) -> Report:
-    """Read a report file, wherever it lies; one written by ``--report`` has no checksum.
+    """Read a boot report from any path; one written by ``--report`` has no checksum.
 
     Raises:
-      ReportNotFoundError: there is no such file, or it may not be read.
-      ReportError: it is damaged or no boot report.
+      ReportNotFoundError: The file is missing or unreadable.
+      ReportError: The file is corrupt or not a boot report.
     """
     try:
         content = path.read_bytes()
@@ -168,14 +165,14 @@ def _decode(content: bytes, checksum_needed: bool) -> Report:
     try:
         text = content.decode()
     except UnicodeDecodeError as exc:
-        raise ReportError("cannot read the boot report", why="it is not UTF-8 text") from exc
+        raise ReportError("cannot read the boot report", why="invalid UTF-8") from exc
     report = Report.loads(text)
     stored = report.data.pop(_CHECKSUM, None)
     if stored is None and not checksum_needed:
         return report
     body, separator, _ = text.rpartition(f', "{_CHECKSUM}": ')
     if not separator or stored != f"crc32:{zlib.crc32((body + '}').encode()):08x}":
-        raise ReportError("cannot read the boot report", why="its checksum does not match")
+        raise ReportError("cannot read the boot report", why="checksum mismatch")
     return report
 
 
@@ -185,7 +182,7 @@ def _format_stamp(epoch: float) -> str:
 
 
 def _next_stamp(stamp: str) -> str | None:
-    """One millisecond after *stamp* (without its Z), or None if it is not a stamp."""
+    """Return the timestamp 1 ms after *stamp* (given without its Z), or None if invalid."""
     import calendar
 
     try:
