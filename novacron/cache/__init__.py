@@ -1,4 +1,4 @@
-"""A read-through cache: in this process's memory, and optionally in a Redis that the nodes share."""
+"""A read-through cache in local memory, optionally backed by a shared Redis."""
 
 from __future__ import annotations
 

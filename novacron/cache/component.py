@@ -67,7 +67,7 @@ class Cache(DegradableComponent, ObservableComponent):
             read_credentials(self._settings.redis)
 
     async def initialize(self, nursery: trio.Nursery) -> None:
-        """Connect to Redis, if configured, and start invalidations. Raises CacheUnavailableError."""
+        """Connect to any Redis and start invalidations. Raises CacheUnavailableError."""
         if self._redis is not None:
             redis = self._settings.redis
             if redis.tls == "off" and redis.password is not None and not self._falls_back:

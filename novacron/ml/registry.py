@@ -74,7 +74,7 @@ class Registry:
             return weights
 
     def promoted(self) -> list[str]:
-        """Return the promoted versions in order, the shipped one first. Raises ModelRefusedError."""
+        """Return the promoted versions, the shipped one first. Raises ModelRefusedError."""
         try:
             kept = read_sealed(self._promotions)
         except (OSError, ValueError) as exc:

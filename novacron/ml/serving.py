@@ -105,7 +105,7 @@ class Served:
                 await self.try_again()
 
     async def promote(self, version: str | None) -> None:
-        """Activate *version*, by default the newest. Raises ModelError without changing anything."""
+        """Activate *version*, by default the newest. A ModelError changes nothing."""
         async with self._lock:
             version = await self._find(version)
             model = await trio.to_thread.run_sync(self._read, version)

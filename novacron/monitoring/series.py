@@ -1,4 +1,4 @@
-"""A snapshot of all metrics, with those that are read from the node and from Trio at each scrape."""
+"""A snapshot of all metrics, including those read from the node and Trio at each scrape."""
 
 from __future__ import annotations
 

@@ -123,8 +123,7 @@ AHEAD = numpy.array([0.0, *(900.0 * 2**power for power in range(8))])
 STEPS = 300
 """Hosts within one step are filled in order, which keeps the last ones empty."""
 WEIGHTS = STEPS * AHEAD**2 / (AHEAD**2).sum() + (AHEAD == 0)
-"""Late horizons weigh most, as a host that empties soon is refilled anyway. A host that is empty
-now costs one extra step."""
+"""Late horizons weigh most: a host that empties soon is refilled. Empty hosts cost a step more."""
 
 
 class Outlook:

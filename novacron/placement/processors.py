@@ -17,10 +17,10 @@ MITIGATIONS = (
     *("pcid", "spec-ctrl", "stibp", "ssbd", "md-clear"),
     *("ibpb", "ibrs", "amd-stibp", "amd-ssbd", "virt-ssbd"),
 )
-"""What a guest needs to defend itself against Meltdown, Spectre and MDS on Intel and on AMD; see QEMU's
-``cpu-models-x86.rst.inc``. KVM offers several of them under the names of both vendors.
+"""Guest CPU flags against Meltdown, Spectre and MDS; see QEMU's ``cpu-models-x86.rst.inc``.
 
-With all of them and the highest level a model has 194 characters, and nodes accept 200."""
+KVM offers several under both Intel's and AMD's names. With all of them and the highest level, a
+model has 194 characters; nodes accept 200."""
 
 AUTO = "auto"
 

@@ -96,7 +96,7 @@ class Receiver(ABC):
             self._remind_at, self._notified_at = trio.current_time() + self._repeat, time.time()
 
     async def test(self, alert: Alert) -> None:
-        """Send a test *alert* now. It is retried on failure, so that the error eventually clears."""
+        """Send a test *alert* now. A failure is retried, so that the error can clear."""
         if not await self.send([alert]):
             self._unsent[alert.key] = alert
 

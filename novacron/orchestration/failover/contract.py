@@ -24,7 +24,7 @@ class Hosted(Protocol):
         ...
 
     def description(self, id: str) -> bytes | None:
-        """Return the spec that another node needs to start the VM, or None if it cannot fail over."""
+        """Return the spec from which another node can start the VM; None without fail-over."""
         ...
 
     def runs(self, id: str) -> bool: ...
@@ -39,7 +39,7 @@ class Hosted(Protocol):
     async def ranks(
         self, described: Mapping[str, bytes], lost: Collection[str]
     ) -> Mapping[str, int | str]:
-        """Return this node's placement rank for each VM (0 is best), or why it cannot run the VM."""
+        """Return this node's placement rank for each VM (0 is best), or why it has none."""
         ...
 
     async def adopt(self, id: str, description: bytes, lost: str) -> None:

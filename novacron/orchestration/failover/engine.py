@@ -196,7 +196,7 @@ class Failover:
             await self._hosted.watch([id], None)
 
     async def _confirm(self) -> None:
-        """Find out which VMs this node still owns. Call after a heartbeat, which blocks takeovers."""
+        """Read which VMs this node still owns, after a heartbeat has blocked takeovers."""
         taken = await self._store.list(f"{TAKEN}{self._node}/")
         await self._survey()
         failures: list[NovaCronError] = []
@@ -372,7 +372,7 @@ class Failover:
                 self._described[id] = described
 
     async def _yield(self, id: str) -> None:
-        """Drop a VM that another node owns, e.g. after local records were restored from a backup."""
+        """Drop a VM that another node owns, e.g. after a restore of the local records."""
         async with self._turn:
             owner = await self._owners.find(id)
             if owner is None:
@@ -408,7 +408,7 @@ class Failover:
                 self._doubt = True
 
     async def _find_again(self, id: str) -> None:
-        """Register a VM that this node owns but has no record of, e.g. after a crash mid-takeover."""
+        """Register a VM that this node owns but has no record of, e.g. after a crash."""
         entry = await self._store.get(DESCRIPTION + id)
         async with self._turn:
             if entry is not None and id in self._owned and id not in self._hosted.ids():

@@ -30,7 +30,7 @@ log = logging.getLogger("novacron.failover")
 
 RETRY_SECONDS: Final = 5.0
 STATE_WAIT_SECONDS: Final = 20.0
-"""After the node's start, how long a replicated VM waits to learn whether its replica was recovered."""
+"""After startup, how long a replicated VM waits to learn whether it was recovered."""
 
 
 class Ownership:

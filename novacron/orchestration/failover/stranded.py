@@ -121,7 +121,7 @@ class StrandedVms:
         )
 
     async def identify(self, reference: str) -> str:
-        """Return the id of a VM, preferring a stranded one. Raises VmNotFoundError, VmInvalidError."""
+        """Resolve a reference to a VM's id, preferring a stranded VM. Raises VmError."""
         if "@" in reference:
             name, _, node = reference.rpartition("@")
             if id := await self.find(name, node, live_first=False):

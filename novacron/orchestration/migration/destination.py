@@ -414,7 +414,7 @@ class MigrationDestination:
             raise VmError(f"incoming migration of {arrival.offer.machine.name} failed", why=why)
 
     async def _take_over(self, arrival: _Arrival, vm: Vm, guest: Guest) -> None:
-        """Take ownership of the migrated VM and resume it. Saving its record is the commit point."""
+        """Take over the migrated VM and resume it. Saving its record is the commit point."""
         move = vm.move
         assert move is not None
         # The source deletes its copy once this node confirms, and its QEMU ignores a failed final

@@ -198,7 +198,7 @@ class FileReceiver:
         await self._staging.receive(found, driver, adaptation.image(found.image), chunks)
 
     async def place(self, vm: Vm, shared: Collection[str]) -> None:
-        """Publish the snapshots, and create the disks' empty overlays on them, except in *shared* pools."""
+        """Publish the snapshot files and create empty overlays, except in *shared* pools."""
         for file in self._files.values():
             if file not in self._staging:
                 raise VmError(f"a snapshot of {vm.name} was not sent", why=file.file)

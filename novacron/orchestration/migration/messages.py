@@ -1,4 +1,4 @@
-"""The calls between the two nodes of a migration. ``move`` is the migration's id, ``id`` the VM's."""
+"""The peer calls of a migration. ``move`` is the migration's id, ``id`` the VM's."""
 
 from __future__ import annotations
 

@@ -42,8 +42,7 @@ class Offer(PeerMessage):
     shared: tuple[str, ...] = ()
     """The source's ``vm.shared_pools``. Nodes without pool probes take these names on trust."""
     same_storage: dict[str, str] | None = None
-    """The destination's name for each source pool that a probe proved shared. None if the source
-    cannot probe."""
+    """The destination's name for each pool proved shared; None if the source cannot probe."""
     files: tuple[SnapshotFile, ...] = ()
     """The files of its snapshots, each after its backing file."""
     above: dict[str, str] = Field(default_factory=dict)

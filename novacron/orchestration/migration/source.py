@@ -565,8 +565,7 @@ class MigrationSource:
         await self._resume(vm, stopped=stopped)
 
     async def _was_recovered(self, vm: Vm) -> bool:
-        """Return whether the VM's shared pool shows a later takeover or migration, or is
-        unreadable.
+        """Return whether the VM's shared pool shows a later owner, or is unreadable.
 
         The VM must then pass the ownership check, as at any start.
         """

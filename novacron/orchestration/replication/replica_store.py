@@ -251,7 +251,7 @@ class ReplicaStore:
 
     @contextlib.asynccontextmanager
     async def held(self, machine: Vm) -> AsyncIterator[tuple[Vm, Round]]:
-        """Lock a replica and yield the VM's spec as it would run from it. Raises VmError if none."""
+        """Lock a replica and yield the spec of a VM that runs from it. Raises VmError."""
         async with self._turn(machine.id):
             round = await self._folded(machine.id)
             if round is None:

@@ -76,7 +76,7 @@ class Replicas:
         return {"deleted": id}
 
     async def clone(self, wanted: CloneReplica, caller: str) -> Task:
-        """Create a new VM from a replica. It shares nothing with the original, so needs no fencing."""
+        """Create an independent VM from a replica; this needs no fencing."""
         arguments = CloneReplicaTask(id=self._find(wanted.replica).machine.id)
         self._admission.check_new(wanted.name)
         await self._admission.names.check(wanted.name)

@@ -259,7 +259,7 @@ class Replication:
         await self._status.save(record.model_copy(update=done))
 
     async def _take_inherited(self, vm: Vm, node: Node) -> None:
-        """Record a migrated VM's existing replica, which protects it during its first round here."""
+        """Record a migrated VM's existing replica, which protects it until its next round."""
         state, record = self._status.inherited.pop(vm.id, None), self._status.get(vm.id)
         if state is not None and state.holder == node.id and not record.holder:
             known = state.model_dump() | {"holder_name": node.name}

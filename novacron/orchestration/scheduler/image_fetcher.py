@@ -79,7 +79,7 @@ class ImageFetcher:
     # --- Lookup -------- -------------------------------------------------------------------------
 
     async def needed(self, wanted: CreateVm) -> dict[str, HeldImage]:
-        """Return the images that a new VM uses, by field. Raises VmNotFoundError, VmInvalidError."""
+        """Return the images of a new VM, by field. Raises VmNotFoundError, VmInvalidError."""
         return {
             field: _held((await self._find(reference, kind))[0].image)
             for field, kind in PARTS.items()

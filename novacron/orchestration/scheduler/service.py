@@ -115,7 +115,7 @@ class Scheduler:
     async def create(
         self, wanted: CreateVm, caller: str, principal: Principal, *, here: bool
     ) -> JsonObject:
-        """Create a VM on the best node, or *here*, and return its task. A refusal creates nothing."""
+        """Create a VM on the best node, or *here*; return its task. A refusal has no effect."""
         if here or not self._peers.all():
             neighbours = await self._neighbours.look_for_changes()
             await self._machines.check_name(wanted.name)
