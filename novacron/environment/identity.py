@@ -1,8 +1,7 @@
-"""The node's identity: a UUID made or adopted once and kept in the data directory.
+"""The node's identity: a UUID that is created or adopted once and stored in the data directory.
 
-A hostname changes, is cloned and is shared; a stored UUID does not. So the identity is never
-guessed: a damaged file stops the boot and stays as it is, because a node that comes back under
-another name is a stranger to its peers and to its own certificates.
+Host names change and get cloned; a stored UUID does not. A corrupt file stops the boot and is left
+untouched, because a new UUID would not match the node's certificates or what its peers know.
 """
 
 from __future__ import annotations
@@ -36,64 +35,60 @@ logger = logging.getLogger("novacron.environment.identity")
 
 FORMAT = 1
 MAX_FILE_BYTES = 4096
-"""The file is 200 bytes; one that is much larger is not ours."""
+"""A valid file is about 200 bytes."""
 
 UUID = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}")
 
 
 class IdentityCorruptError(EnvironmentProbeError, InvalidError):
-    """``identity.json`` is there and cannot be trusted."""
+    """``identity.json`` is corrupt."""
 
     code = "environment.identity_corrupt"
 
 
 class IdentityMissingError(EnvironmentProbeError, NotFoundError):
-    """A node has lived in this data directory, and its identity is gone."""
+    """The data directory has been used by a node, but ``identity.json`` is missing."""
 
     code = "environment.identity_missing"
 
 
 class IdentityConflictError(EnvironmentProbeError, ConflictError):
-    """The configured node ID is not the stored one."""
+    """The configured node ID differs from the stored one."""
 
     code = "environment.identity_conflict"
 
 
 def encode_identity(node_id: NodeId, created_at: float) -> bytes:
-    """The content of ``identity.json``: readable, and protected against silent damage."""
+    """Encode the content of ``identity.json``, with a checksum against silent corruption."""
     document = {"format": FORMAT, "node_id": node_id, "created_at": created_at}
     return (json.dumps({**document, "sha256": _digest(document)}, indent=2) + "\n").encode()
 
 
 def decode_identity(data: bytes) -> NodeId:
-    """The node ID in the content of ``identity.json``.
-
-    Raises:
-      ValueError: with the reason, fit for a message; nothing of the content is repeated.
-    """
+    """Return the node ID from the content of ``identity.json``, or raise ValueError."""
     if len(data) > MAX_FILE_BYTES:
-        raise ValueError(f"it is larger than {MAX_FILE_BYTES} bytes")
+        raise ValueError(f"the file is larger than {MAX_FILE_BYTES} bytes")
     if not data.strip(b"\0 \t\r\n"):
-        raise ValueError("it is empty or all zeros, as after a power cut")
+        raise ValueError("the file is empty or all zeros, as after a power failure")
     try:
         document = json.loads(data)
     except (ValueError, RecursionError):
-        raise ValueError("it is not JSON") from None
+        raise ValueError("invalid JSON") from None
     if not isinstance(document, dict):
-        raise ValueError("it is not a JSON object")
+        raise ValueError("the content is not a JSON object")
     digest = document.pop("sha256", None)
     if document.get("format") != FORMAT:
-        raise ValueError("it has a format this version does not know")
+        raise ValueError("unsupported file format")
     if digest != _digest(document):
-        raise ValueError("its checksum does not fit its content")
+        raise ValueError("checksum mismatch")
     node_id = document.get("node_id")
     if not isinstance(node_id, str) or not UUID.fullmatch(node_id):
-        raise ValueError("it holds no node ID")
+        raise ValueError("the file contains no valid node ID")
     return NodeId(node_id)
 
 
 class Identity(Component):
-    """The node's UUID, from ``identity.json``; made, or adopted from ``system.node_id``, once."""
+    """Provides the node's UUID from ``identity.json``, creating or adopting it on first boot."""
 
     name: ClassVar[str] = "identity"
     phase: ClassVar[Phase] = Phase.PRE_INIT
@@ -102,41 +97,33 @@ class Identity(Component):
     def __init__(self, settings: SystemSettings, data_directory: DataDirectory) -> None:
         self._configured = settings.node_id
         self.node_name = settings.name or socket.gethostname()
-        """The name for people. Unlike the id, it need not be unique."""
+        """The display name. Unlike the id, it need not be unique."""
         self._data_directory = data_directory
         self._node_id: NodeId | None = None
 
     @property
     def node_id(self) -> NodeId:
-        """The node's UUID in canonical form.
-
-        Raises:
-          LocalProtocolError: asked before ``initialize``.
-        """
+        """The node's UUID in canonical form. Raises LocalProtocolError before ``initialize``."""
         if self._node_id is None:
-            raise LocalProtocolError("the node's identity was asked before it was read")
+            raise LocalProtocolError("the node's identity was accessed before it was loaded")
         return self._node_id
 
     async def initialize(self, nursery: trio.Nursery) -> None:
-        """
-        Raises:
-          IdentityCorruptError, IdentityMissingError, IdentityConflictError: see there; the file is untouched.
-          DataDirectoryError: the file cannot be read or written.
+        """Load the node's identity, or create it on first boot.
+
+        Raises an Identity…Error, leaving the file untouched, or DataDirectoryError on I/O errors.
         """
         self._node_id = await trio.to_thread.run_sync(self._establish)
 
     async def shutdown(self) -> None:
-        """Nothing is held. The identity stays known for those who stop later."""
+        """Do nothing, so that the identity stays available to components that stop later."""
 
     def preflight(self) -> None:
-        """Raises as :meth:`initialize`."""
+        """Check the identity without changing anything. Raises like :meth:`initialize`."""
         self.foreseen()
 
     def foreseen(self) -> NodeId | None:
-        """The UUID that a boot would find or adopt, None where it would make one. Changes nothing.
-
-        Raises as :meth:`initialize`.
-        """
+        """Return the UUID that a boot would use, or None if it would create one. Read-only."""
         stored = self._stored()
         if stored is not None:
             return stored
@@ -159,31 +146,28 @@ class Identity(Component):
             stored = decode_identity(data)
         except ValueError as exc:
             raise IdentityCorruptError(
-                f"the node's identity in {path} cannot be used",
+                f"the node's identity in {path} is corrupt",
                 why=str(exc),
-                remedy="restore the file from a backup; or, to go on with the UUID this node had, "
-                "move the file away and set system.node_id to it (peers and old logs show it)",
+                remedy="restore the file from a backup; or, to keep the node's UUID, move the file away and set system.node_id to that UUID (peers and old logs show it)",
                 key="system.node_id",
             ) from None
         if self._configured is not None and self._configured != stored:
             raise IdentityConflictError(
                 f"this data directory belongs to node {stored}",
-                why=f"the configuration asks for node {self._configured}",
-                remedy="remove system.node_id to go on as the stored node, or give the other node "
-                "a data directory of its own (system.data_dir)",
+                why=f"the configuration specifies node {self._configured}",
+                remedy="remove system.node_id to run as the stored node, or give the other node its own data directory (system.data_dir)",
                 key="system.node_id",
             )
         return stored
 
     def _check_new(self) -> None:
-        """Raises IdentityMissingError: without an identity, and not a new node either."""
+        """Raise IdentityMissingError if a node has used this data directory before."""
         # Only a node that got past this component leaves a database behind.
         traces = self._data_directory.database / "novacron.db"
         if self._configured is None and traces.exists():
             raise IdentityMissingError(
-                f"there is no {self._data_directory.identity}",
-                why=f"a node has lived in this data directory ({traces} is there), "
-                "and a new identity would make it a stranger to its peers",
+                f"{self._data_directory.identity} is missing",
+                why=f"a node has already used this data directory ({traces} exists), and its peers would not recognise a new identity",
                 remedy="restore the file from a backup, set system.node_id to the UUID the node "
                 "had, or start a new node in another directory (system.data_dir)",
                 key="system.node_id",
@@ -198,7 +182,7 @@ class Identity(Component):
         except OSError as exc:
             raise data_directory_error("store the node's identity", path, exc) from exc
         logger.info(
-            "this node is %s from now on",
+            "created node identity %s",
             node_id,
             extra={"node_id": node_id, "adopted": self._configured is not None},
         )
@@ -206,7 +190,7 @@ class Identity(Component):
 
 
 def new_node_id() -> str:
-    """A random UUID, version 4 (RFC 9562). The ``uuid`` module would cost every boot its import."""
+    """Return a random version 4 UUID (RFC 9562), without the import cost of ``uuid``."""
     value = bytearray(os.urandom(16))
     value[6] = value[6] & 0x0F | 0x40
     value[8] = value[8] & 0x3F | 0x80

@@ -1,4 +1,4 @@
-"""Reads the host's files for the probes, below a root that a test can replace."""
+"""Reads the host's /proc and /sys files for the probes, under a root that tests can replace."""
 
 from __future__ import annotations
 
@@ -8,16 +8,16 @@ import os
 from novacron.record import Record
 
 MAX_FILE_BYTES = 4 * 1024 * 1024
-"""/proc/cpuinfo of a 1024-CPU host is 1.5 MiB; a larger file is not one of ours."""
+"""/proc/cpuinfo of a 1024-CPU host is 1.5 MiB."""
 
 CHUNK_BYTES = 65536
-"""A sysctl allocates what the caller asks for before it looks, and fails with ENOMEM at 4 MiB."""
+"""A sysctl read allocates the requested size up front, and fails with ENOMEM at 4 MiB."""
 
 ABSENT = frozenset(
     {errno.ENOENT, errno.ENOTDIR, errno.ENODEV, errno.ENXIO, errno.EINVAL, errno.EOPNOTSUPP}
 )
-"""How the kernel says that an attribute does not exist or does not apply (``speed`` of a link that
-is down is EINVAL). Permission and I/O errors are not here: those leave the fact unknown."""
+"""The attribute does not exist or does not apply (``speed`` of a link that is down is EINVAL).
+Permission and I/O errors are excluded: they leave the fact unknown."""
 
 
 class Machine(Record):
@@ -28,11 +28,7 @@ class Machine(Record):
         return os.path.join(self.root, path.lstrip("/"))
 
     def read(self, path: str) -> str:
-        """The text of a file.
-
-        Raises:
-          OSError: as ``open`` does, or EFBIG for a file past :data:`MAX_FILE_BYTES`.
-        """
+        """Read a text file. Raises OSError, with EFBIG beyond :data:`MAX_FILE_BYTES`."""
         data = b""
         descriptor = os.open(self.path(path), os.O_RDONLY | os.O_CLOEXEC)
         try:
@@ -45,7 +41,7 @@ class Machine(Record):
         return data.decode("utf-8", "replace")
 
     def read_if_there(self, path: str) -> str | None:
-        """The stripped text of a file, None where it does not exist or does not apply."""
+        """Return a file's stripped text, or None if it does not exist or does not apply."""
         try:
             return self.read(path).strip()
         except OSError as exc:
@@ -57,7 +53,7 @@ class Machine(Record):
         return os.path.exists(self.path(path))
 
     def list(self, path: str) -> list[str]:
-        """The sorted names in a directory; empty where there is none."""
+        """Return the sorted names in a directory, or [] if it does not exist."""
         try:
             return sorted(os.listdir(self.path(path)))
         except OSError as exc:
@@ -66,7 +62,7 @@ class Machine(Record):
             raise
 
     def link_name(self, path: str) -> str | None:
-        """The last part of where a symbolic link points; None where there is none."""
+        """Return the base name of a symlink's target, or None if there is no such link."""
         try:
             return os.path.basename(os.readlink(self.path(path)))
         except OSError as exc:

@@ -1,10 +1,7 @@
-"""Listening ports: opens them, checks early in a boot that they are free, and names the process in the way.
+"""Opens listening ports, checks early in boot that they are free, and reports who uses them.
 
-A name may stand for several addresses, as ``localhost`` does for 127.0.0.1 and ::1. A client may dial any
-of them, so a listener binds them all.
-
-The early check is a bind that is undone. If another process takes the port after it, the listener reports
-the same error later, after work that a failed boot has to undo.
+A name such as ``localhost`` may resolve to several addresses, and a listener binds them all. The
+early check binds and closes; if the port is taken after that, the listener reports the same error.
 """
 
 from __future__ import annotations
@@ -32,7 +29,7 @@ from novacron.errors import (
 from novacron.record import Record
 
 LISTEN = "0A"
-"""TCP_LISTEN in ``/proc/net/tcp``."""
+"""The state value in ``/proc/net/tcp``."""
 
 
 class Listener(Record):
@@ -43,7 +40,7 @@ class Listener(Record):
 
 
 class PortTakenError(NetworkError, ConflictError):
-    """Another process listens there."""
+    """The port is in use by another process."""
 
     code = "network.port_taken"
 
@@ -55,28 +52,26 @@ class PortDeniedError(NetworkError, DeniedError):
 
 
 class AddressUnavailableError(NetworkError, TransientError):
-    """No interface of this host has the address. Worth a retry: at system start one may still be
-    on its way up."""
+    """No interface has the address. Retryable, since one may still be coming up at system start."""
 
     code = "network.address_unavailable"
 
 
 class AddressInvalidError(NetworkError, InvalidError):
-    """The text is no address, or not one that can be listened on."""
+    """The listen address is invalid or cannot be bound."""
 
     code = "network.address_invalid"
 
 
 BACKLOG: Final = 4096
-"""Connections the kernel completes for us before we accept them. Past it a client waits a second
-and more before it tries again. Linux caps it at net.core.somaxconn, which is 4096."""
+"""Beyond it, clients retry after a second or more. Linux caps it at net.core.somaxconn (4096)."""
 
 _TRIES: Final = 8
 """Attempts to find a port that is free on several addresses."""
 
 
 class Listening:
-    """Made by :func:`open_listening`; its sockets accept as one."""
+    """The bound sockets of one listener, which accept connections as one."""
 
     def __init__(self, sockets: Sequence[socket.socket]) -> None:
         for one in sockets:
@@ -92,7 +87,7 @@ class Listening:
 
     @property
     def address(self) -> str:
-        """``host:port`` as bound, the first of several; an IPv6 host in brackets."""
+        """The first bound address as ``host:port``, with an IPv6 host in brackets."""
         return join_address(self.host, self.port)
 
     @property
@@ -100,18 +95,16 @@ class Listening:
         return [one.fileno() for one in self._sockets]
 
     async def accept(self) -> tuple[trio.socket.SocketType, Any]:
-        """The next connection, and where it comes from.
+        """Accept the next connection and return it with the client's address.
 
-        Raises:
-          trio.ClosedResourceError: the listener was closed.
-          OSError: a connection was gone again, or nothing is left to hold one.
+        Raises trio.ClosedResourceError once closed, or OSError if ``accept(2)`` fails.
         """
         await trio.lowlevel.checkpoint_if_cancelled()
         while self._sockets:
             for position, one in enumerate(self._sockets):
                 with contextlib.suppress(BlockingIOError):
                     connection, address = one.accept()
-                    # The socket that was just served comes last the next time.
+                    # Round-robin between the sockets.
                     self._sockets.append(self._sockets.pop(position))
                     await trio.lowlevel.cancel_shielded_checkpoint()
                     return trio.socket.from_stdlib_socket(connection), address
@@ -119,7 +112,7 @@ class Listening:
         raise trio.ClosedResourceError
 
     def close(self) -> None:
-        """Stop listening; connections that wait are refused. Harmless when repeated."""
+        """Stop listening and refuse pending connections. Idempotent."""
         for one in (self._ready, *self._sockets):
             if one is not None:
                 trio.lowlevel.notify_closing(one)
@@ -128,16 +121,14 @@ class Listening:
 
 
 async def open_listening(asked: Listener, *, again: int = 0, both: bool = False) -> Listening:
-    """Bind and listen; the caller closes it. Port 0 takes a free one, the same on each address.
+    """Bind and listen; the caller closes the result. Port 0 picks one free port for all addresses.
 
     Args:
-      again: The port that port 0 got the last time. It is preferred, so that clients still find the
-        listener after a restart.
-      both: Whether an IPv6 wildcard takes IPv4 connections as well.
+      previous_port: Preferred for port 0, so that clients still find the listener after a restart.
+      dual_stack: Whether an IPv6 wildcard also accepts IPv4 connections.
 
     Raises:
-      PortTakenError, PortDeniedError: about the port.
-      AddressUnavailableError, AddressInvalidError: about the address.
+      PortTakenError, PortDeniedError, AddressUnavailableError, AddressInvalidError
     """
     try:
         try:
@@ -160,7 +151,7 @@ async def open_listening(asked: Listener, *, again: int = 0, both: bool = False)
 
 
 def _resolve(host: str | None, flags: int = 0) -> Sequence[Any]:
-    # As bytes where possible: text makes Python import IDNA.
+    # Pass bytes if possible: a str makes Python import IDNA.
     name = host.encode() if host and host.isascii() else host
     return socket.getaddrinfo(name, 0, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE | flags)
 
@@ -168,7 +159,7 @@ def _resolve(host: str | None, flags: int = 0) -> Sequence[Any]:
 def _bind_all(
     found: Sequence[Any], port: int, stack: contextlib.ExitStack, *, both: bool = False
 ) -> list[socket.socket]:
-    """A bound socket for each address that ``getaddrinfo`` has *found*; *stack* closes them."""
+    """Bind a socket to each ``getaddrinfo`` result in *found*; *stack* closes them."""
     places = dict.fromkeys((family, place) for family, _, _, _, place in found)
     sockets = []
     for family, (host, _, *rest) in places:
@@ -177,7 +168,8 @@ def _bind_all(
         except OSError as exc:
             if exc.errno not in (errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL):
                 raise
-            absent = exc  # a name with an IPv6 address on a host without IPv6: one is enough
+            # E.g. an IPv6 address on a host without IPv6; one bound address is enough.
+            absent = exc
         else:
             sockets.append(stack.enter_context(one))
             port = one.getsockname()[1]
@@ -189,8 +181,8 @@ def _bind_all(
 def _bind(family: int, address: tuple[Any, ...], both: bool) -> socket.socket:
     one = socket.socket(family, socket.SOCK_STREAM)
     try:
-        # Connections of the last run in TIME_WAIT must not keep a restart from binding; on Linux
-        # this does not let two listeners share the port.
+        # TIME_WAIT connections of the previous run must not block a restart. On Linux this does not
+        # let two listeners share the port.
         one.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         if family == socket.AF_INET6 and not both:
             one.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
@@ -213,7 +205,7 @@ class Socket(Record):
 
 
 def parse_tcp_table(text: str) -> Iterator[Socket]:
-    """Rows of ``/proc/net/tcp`` and ``tcp6``; those of another shape are passed over."""
+    """Parse ``/proc/net/tcp`` or ``tcp6``, skipping malformed rows."""
     for line in text.splitlines():
         words = line.split()
         if len(words) < 10 or not words[9].isascii() or not words[9].isdigit():
@@ -228,8 +220,8 @@ def parse_tcp_table(text: str) -> Iterator[Socket]:
 
 
 def holders(port: int, machine: Machine) -> list[Holder]:
-    """Processes that listen on *port*, as far as this user may see: other users' processes stay
-    hidden without CAP_SYS_PTRACE. Reads all of ``/proc``: for a failure's message only."""
+    """Return the processes that listen on *port*; those of other users need CAP_SYS_PTRACE. Scans
+    all of ``/proc``, so use it only on failure."""
     inodes = set()
     for table in ("/proc/net/tcp", "/proc/net/tcp6"):
         with contextlib.suppress(OSError):
@@ -245,14 +237,9 @@ def holders(port: int, machine: Machine) -> list[Holder]:
 
 
 def check_ports(listeners: Iterable[Listener], machine: Machine) -> None:
-    """Bind each listener's port for a moment; port 0 is free by definition and only its address is
-    tried. All that is wrong is in one error.
+    """Check that each listener's address and port can be bound. Blocks on name lookups.
 
-    Blocks: a listen address that is a name is looked up.
-
-    Raises:
-      PortTakenError, PortDeniedError, AddressUnavailableError, AddressInvalidError: the class of
-        the first one that no retry can help, else of the first one.
+    Raises one NetworkError for all failures, of the first non-retryable class, else the first.
     """
     problems: list[NovaCronError] = []
     for listener in listeners:
@@ -286,11 +273,11 @@ def _try_bind(listener: Listener, machine: Machine) -> None:
 
 
 def _lookup_error(listener: Listener, exc: Exception) -> AddressInvalidError:
-    """The error for a listen address whose look-up ended in *exc*."""
+    """Return the error for a listen address whose DNS lookup failed with *exc*."""
     section, address, port = listener
     return AddressInvalidError(
         f"cannot listen on {join_address(address, port)}",
-        why=f"{address!r} is neither an address nor a name that can be looked up ({exc})",
+        why=f"{address!r} is neither an IP address nor a resolvable name ({exc})",
         remedy=f"set {section}.listen_address to an address of this host, such as 127.0.0.1 "
         "or 0.0.0.0",
         key=f"{section}.listen_address",
@@ -298,15 +285,14 @@ def _lookup_error(listener: Listener, exc: Exception) -> AddressInvalidError:
 
 
 def _bind_error(listener: Listener, exc: OSError, machine: Machine) -> NetworkError:
-    """The error for *exc*, which the kernel answered to a bind or listen.
-    Blocks where the port is taken: all of ``/proc`` is searched for who has it."""
+    """Convert a bind or listen error to a NetworkError. May block to find the port's owner."""
     section, address, port = listener
     what = f"cannot listen on {join_address(address, port)}"
     if exc.errno == errno.EADDRINUSE:
         return PortTakenError(
             what,
             why=f"the port is in use by {_described(holders(port, machine), port)}",
-            remedy=f"stop that process, or set {section}.port to another port (0 takes a free one)",
+            remedy=f"stop that process, or set {section}.port to another port (0 picks a free one)",
             key=f"{section}.port",
         )
     if exc.errno in (errno.EACCES, errno.EPERM):
@@ -330,7 +316,7 @@ def _bind_error(listener: Listener, exc: OSError, machine: Machine) -> NetworkEr
 
 
 def _is_ours(port: int, machine: Machine) -> bool:
-    """This very process listens there: a restart of one component while others serve."""
+    """Return whether this process listens on *port*, as when a single component restarts."""
     return any(holder.pid == os.getpid() for holder in holders(port, machine))
 
 

@@ -1,1 +1,1 @@
-"""Which kind of network the node is in: datacenter, internet or hybrid; measured, never assumed."""
+"""Detects the node's network mode (datacenter, internet or hybrid) from measurements."""

@@ -1,11 +1,8 @@
-"""The classifier of paths: scores a measured path for each network mode. Pure.
+"""Scores a measured network path for each network mode. Pure.
 
-A mode has indicators, each with a bound. An indicator does not jump from "no" to "yes" at its bound but
-rises over a tenth to either side (:data:`BAND`): a round trip of 50.1 ms is no other network than one
-of 49.9 ms, and where the score jumps no hysteresis below the jump can keep the mode from flapping. What
-was not measured takes no part: it counts neither for nor against.
-
-``docs/guide/network.md`` explains this to operators.
+Each mode has indicators with thresholds. An indicator ramps from 0 to 1 over 10 % on either side of
+its threshold (:data:`RAMP_FRACTION`), because hysteresis cannot stop a score that jumps from
+flapping. Unmeasured indicators are ignored. See ``docs/guide/network.md``.
 """
 
 from __future__ import annotations
@@ -17,49 +14,43 @@ from novacron.environment.path import DATACENTER, HYBRID, INTERNET, LOSSY, NEAR_
 from novacron.record import Record
 
 MODES: Final = (HYBRID, DATACENTER, INTERNET)
-"""The first is taken where two score the same and none was there before: it decides for each path."""
+"""The first wins a tie if there is no current mode; hybrid decides per path."""
 
 BAND: Final = 0.1
-"""How far to either side of its bound an indicator is in between."""
 FAR_US: Final = 50_000.0
 FAST_BPS: Final = 8_500_000_000 // 8
-"""Bytes a second. A line of 10 Gbit/s delivers 9.4 of them as payload at an MTU of 1500 bytes; there
-the indicator has risen to its end."""
+"""The ramp ends at the 9.4 Gbit/s of payload that a 10 Gbit/s link delivers at MTU 1500."""
 STEADY_JITTER: Final = 0.1
 UNSTEADY_JITTER: Final = 0.2
-"""Of the round trip."""
+"""Relative to the round-trip time."""
 CLEAN_LOSS: Final = 0.00001
 VARIABLE: Final = 0.3
-"""Standard deviation of the delivery rates as a share of their mean. A sender that has the path for
-itself stays well below; cross traffic or radio links bring it above."""
+"""Standard deviation of delivery rates over their mean; cross traffic or radio links exceed it."""
 
 ROUND_TRIP_WEIGHT: Final = 5.0
-"""The others count 1 each, and all of them together, four at most, do not outweigh it: distance is the
-one thing that neither load nor the hosts' speed changes."""
+"""Outweighs all other indicators (four at most, 1 each): only distance is independent of load."""
 SCHEDULING_US: Final = 250.0
-"""Variation below this may be the hosts' schedulers and no network: their CPUs are shared with virtual
-machines, and what is a tenth of a datacenter's round trip is one switch between two of those."""
+"""Jitter below this may come from the hosts' schedulers, whose CPUs are shared with VMs."""
 SOME_LOST: Final = 3
-"""One segment may get lost anywhere; from three on the share says something."""
+"""Fewer losses than this are not significant."""
 RULE_OF_THREE: Final = 3.0
 """With none lost of n, the loss is below 3/n with 95 % confidence (Hanley and Lippman-Hand, JAMA 1983)."""
 FEW_RATES: Final = 5
-"""Delivery rates below which their spread says nothing."""
 
 
 class Indicator(Record):
     name: str
     mode: str
-    """Which mode it speaks for."""
+    """The mode that the indicator supports."""
     value: float | None
     """0: not at all, 1: fully, None: not measured."""
     weight: float
     text: str
-    """For people: ``round trip 0.21 ms (below 1 ms)``."""
+    """For display: ``round trip 0.21 ms (below 1 ms)``."""
 
 
 class Scores(Record):
-    """From 0 to 1 each."""
+    """A path's score for each network mode, from 0 to 1."""
 
     datacenter: float
     internet: float
@@ -71,34 +62,29 @@ class Scores(Record):
 
 
 def score(measure: PathMeasure, *, rdma: bool | None) -> Scores:
-    """
-    Args:
-      measure: With at least one sample.
-      rdma: Whether this node has an RDMA device; None where that is not known.
-    """
+    """Score a path with at least one sample for each mode. *rdma* is None if unknown."""
     indicators = [*_for_datacenter(measure, rdma), *_for_internet(measure)]
     near = indicators[0].value or 0.0
-    # A path with a wide-area round trip is no datacenter, whatever device this node has.
+    # A path with a wide-area round trip is not in the datacenter, whatever the local devices.
     datacenter = near * _mean(indicators, DATACENTER)
     internet = _mean(indicators, INTERNET)
-    # What is neither is mixed, and what is both is as well.
+    # A path that matches neither mode, or both, is hybrid.
     hybrid = min(1.0 - max(datacenter, internet) + min(datacenter, internet), 1.0)
     return Scores(datacenter, internet, hybrid, tuple(indicators))
 
 
 def leader(scores: Scores, present: str | None, hysteresis: float) -> str:
-    """The mode to be in: *present* unless another one scores better by *hysteresis* at least."""
+    """Return the best-scoring mode if it beats *present* by *hysteresis*, otherwise *present*."""
     best = max(MODES, key=scores.of)
     if present is None or best == present:
         return best
-    # A hair above it, or the difference of two rounded sums would decide where they are equal.
+    # The epsilon keeps rounding errors from deciding an exact tie.
     better = scores.of(best) - scores.of(present) >= hysteresis - 1e-9
     return best if better and scores.of(best) > scores.of(present) else present
 
 
 def explain(scores: Scores, mode: str) -> str:
-    """Why the path is in *mode*, in a line: what speaks for it, then what against, then what is not
-    known."""
+    """Explain in one line why a path is in *mode*: indicators for, against and unknown."""
     about = DATACENTER if mode == HYBRID and scores.datacenter >= scores.internet else mode
     about = INTERNET if about == HYBRID else about
     chosen = [each for each in scores.indicators if each.mode == about]
@@ -206,8 +192,7 @@ def _jitter_share(measure: PathMeasure) -> float | None:
 
 
 def _clean(measure: PathMeasure) -> float | None:
-    """Few segments cannot show a small loss: none lost of a hundred is no proof of 0.001 %. But some
-    lost of them is a proof of more."""
+    """Score a path for low loss, or return None if too few segments were sent to tell."""
     value = _below(measure.loss, CLEAN_LOSS)
     if value <= 0.0 and _lost(measure) >= SOME_LOST:
         return 0.0
@@ -222,7 +207,7 @@ def _lossy(measure: PathMeasure) -> float | None:
 
 
 def _lost(measure: PathMeasure) -> float:
-    # Rounded: the share is a quotient, and 3 of 7 is not to become 2.9999.
+    # Rounded, so that 3 of 7 does not become 2.9999.
     return round(measure.loss * measure.segments, 6)
 
 

@@ -1,5 +1,4 @@
-"""Metrics of paths and modes. Peers are a label here, since one figure for all would say nothing; at
-most :data:`MOST_PEERS` of them."""
+"""Metrics of network paths and modes, labelled by peer for at most :data:`MAX_PEERS` peers."""
 
 from __future__ import annotations
 
@@ -9,7 +8,7 @@ from novacron.environment.path import PathMeasure
 from novacron.observe import Counter, Gauge
 
 MOST_PEERS: Final = 64
-"""``/api/v1/mode`` has all of them."""
+"""``/api/v1/mode`` lists all peers."""
 
 MODE = Gauge(
     "novacron_environment_mode",
@@ -18,11 +17,11 @@ MODE = Gauge(
 )
 MODE_MEASURED = Gauge(
     "novacron_environment_mode_measured",
-    "Whether the network mode comes from a measured path, and not from the devices alone.",
+    "Whether the network mode is based on a measured path rather than on devices alone.",
 )
 MODE_SWITCHES = Counter(
     "novacron_environment_mode_switches_total",
-    "Times the network mode changed, by the mode it changed to.",
+    "Network mode changes, by new mode.",
     ("mode",),
 )
 PATHS = Gauge("novacron_environment_paths", "Paths to peers by network mode.", ("mode",))
@@ -36,7 +35,7 @@ JITTER = Gauge(
 )
 LOSS = Gauge(
     "novacron_environment_path_loss_ratio",
-    "Share of the segments to a peer that were lost within the last minute.",
+    "Fraction of segments to a peer that were lost in the last minute.",
     ("peer",),
 )
 _OF_PATHS: Final = (ROUND_TRIP, JITTER, LOSS)

@@ -1,5 +1,7 @@
-"""From scores to modes that stay: hysteresis, a cool-down, and what many paths make of a node. Pure:
-every call names the time, monotonic seconds."""
+"""Derives stable path and node modes from scores, with hysteresis and a cool-down.
+
+Pure: callers pass the time in monotonic seconds.
+"""
 
 from __future__ import annotations
 
@@ -12,21 +14,17 @@ from novacron.record import Record
 
 AUTO: Final = "auto"
 CONFIRMED: Final = 3
-"""Rounds that another mode has to lead in before a path changes to it. While the way changes, half of
-the samples are of the old one, and what they say together is true of neither."""
+"""Rounds that a new mode must lead. After a route change, the window mixes old and new samples."""
 JUMP: Final = 2.0
 JUMP_US: Final = 1_000.0
-"""How far a single round trip has to be from the window's for a change of the way to be near: by this
-factor, and by more than a scheduler may add."""
+"""A round trip that differs from the window's by both of these suggests a route change."""
 SHOWN: Final = 3
-"""Peers named in a reason."""
 
 
 class Rules(Record):
     samples: int = 10
     hysteresis: float = 0.1
     cool_down: float = 30.0
-    """Seconds."""
 
 
 class Mode(Record):
@@ -34,9 +32,9 @@ class Mode(Record):
 
     name: str
     measured: bool
-    """False: no path was measured, the name comes from the devices. See also :attr:`forced`."""
+    """False if no path was measured and the mode is estimated from the devices."""
     forced: bool
-    """By ``dwcp.mode``; then :attr:`measured` and :attr:`why` tell what there would be otherwise."""
+    """Set by ``dwcp.mode``; :attr:`measured` and :attr:`why` then describe the detected mode."""
     why: str
     since: float
     """Monotonic seconds (``trio.current_time()``)."""
@@ -55,8 +53,7 @@ class PathMode(Record):
 
 
 class Holder:
-    """Holds a name and lets it go for another only when that has been offered *confirmed* times
-    running and the held one is *cool_down* seconds old."""
+    """Debounces a mode name: switches only after *confirmed* consecutive offers and a cool-down."""
 
     def __init__(self, cool_down: float, confirmed: int) -> None:
         self._cool_down = cool_down
@@ -68,11 +65,11 @@ class Holder:
 
     @property
     def doubtful(self) -> bool:
-        """Whether another name was offered, and not often enough yet."""
+        """Whether a different name was offered but is not confirmed yet."""
         return self.challenger is not None and self._rounds < self._confirmed
 
     def offer(self, name: str, now: float) -> bool:
-        """Whether the held name changed. The first one is taken at once."""
+        """Propose *name* and return whether the current name changed. The first is accepted."""
         if self.name is None:
             self.name, self.since = name, now
             return True
@@ -97,7 +94,7 @@ class PathTrack:
         self.scores: Scores | None = None
 
     def observe(self, measure: PathMeasure, *, rdma: bool | None, now: float) -> bool:
-        """Take a new measure; whether the mode changed."""
+        """Record a new measurement and return whether the path's mode changed."""
         self.measure = measure
         if measure.same_host or measure.samples < self._rules.samples:
             return False
@@ -107,8 +104,7 @@ class PathTrack:
         )
 
     def is_near(self, newest_us: float) -> bool:
-        """Whether the mode may be about to change: another one leads and is not confirmed, or the
-        newest round trip is far from the rest."""
+        """Return whether a new mode awaits confirmation or the latest round trip is an outlier."""
         measure = self.measure
         if measure is None or measure.same_host or self._holder.name is None:
             return False
@@ -124,7 +120,7 @@ class PathTrack:
     def as_mode(self, measure: PathMeasure) -> PathMode:
         name = self._holder.name
         if measure.same_host:
-            why = "it is on this host, which says nothing about the network"
+            why = "the peer is on this host, so the path says nothing about the network"
         elif name is None or self.scores is None:
             why = f"{measure.samples} of {self._rules.samples} round trips so far"
         else:
@@ -140,38 +136,30 @@ class PathTrack:
 
 
 class NodeTrack:
-    """The mode of the node over time.
-
-    Args:
-      wanted: ``dwcp.mode``; other than ``auto`` it is the mode, whatever is measured.
-    """
+    """The node's mode over time. *configured* is ``dwcp.mode``; unless auto, it is forced."""
 
     def __init__(self, rules: Rules, wanted: str, now: float) -> None:
         self._rules = rules
         self._wanted = wanted
         self._holder = Holder(rules.cool_down, 1)
         self._was_measured = False
-        self._devices = HYBRID, "what devices there are is not known yet"
+        self._devices = HYBRID, "the devices have not been probed yet"
         self.mode = Mode(HYBRID, False, False, "", now)
         self.review({}, now)
 
     def know_devices(self, name: str, why: str) -> None:
-        """What the devices alone would make the mode."""
+        """Set the mode that the devices suggest, used while no path is measured."""
         self._devices = name, why
 
     def review(self, paths: Mapping[str, str], now: float) -> Mode | None:
-        """Decide.
+        """Update the node's mode from *paths* (mode by peer); return it if it changed.
 
-        Args:
-          paths: Mode by peer, of those that have one.
-
-        Returns:
-          The mode, where it is another one than before, in name or in being measured.
+        A change between measured and unmeasured counts as a change.
         """
         before = self.mode
         name, why = combine(paths) if paths else self._devices
         if not self._was_measured:
-            # What nobody measured is nothing to hold on to.
+            # An unmeasured mode is not subject to the cool-down.
             self._holder = Holder(self._rules.cool_down, 1)
             self._was_measured = bool(paths)
         self._holder.offer(name, now)
@@ -181,11 +169,11 @@ class NodeTrack:
             why = f"no path to another host is measured; {why}"
         if held != name:
             measured = before.measured
-            why = f"{why}: {name}; {held} until it is {self._rules.cool_down:g} s old"
+            why = f"{why}: {name}; staying {held} until the {self._rules.cool_down:g} s cool-down ends"
         forced = self._wanted != AUTO
         if forced:
             found = held if measured else f"{held}, unmeasured"
-            why = f"dwcp.mode says so; without it: {found} ({why})"
+            why = f"forced by dwcp.mode; otherwise {found} ({why})"
             held = self._wanted
         since = before.since if before.name == held else now
         self.mode = Mode(held, measured, forced, why, since)
@@ -194,7 +182,7 @@ class NodeTrack:
 
 
 def combine(paths: Mapping[str, str]) -> tuple[str, str]:
-    """The mode of a node with *paths*, mode by peer, at least one; and why."""
+    """Return a node's mode and the reason, given the mode of at least one path by peer."""
     kinds = {mode: sorted(peer for peer in paths if paths[peer] == mode) for mode in paths.values()}
     if len(kinds) == 1:
         (name,) = kinds
@@ -203,18 +191,13 @@ def combine(paths: Mapping[str, str]) -> tuple[str, str]:
 
 
 def from_devices(rdma: Iterable[str] | None, fastest_bps: int | None) -> tuple[str, str]:
-    """What the devices of a node suggest where nothing was measured; and why.
-
-    Args:
-      rdma: Its RDMA devices; None where they are not known.
-      fastest_bps: Bits a second of its fastest physical link that is up; None where none tells.
-    """
+    """Return the mode that a node's RDMA devices and fastest link suggest, and the reason."""
     devices = sorted(rdma or ())
     if devices:
         return DATACENTER, f"this node has RDMA: {', '.join(devices[:SHOWN])}"
     if fastest_bps is not None and fastest_bps >= 10 * 10**9:
         return DATACENTER, f"this node has a link of {fastest_bps / 1e9:.3g} Gbit/s"
-    return HYBRID, "no device of this node tells of a datacenter"
+    return HYBRID, "no device of this node indicates a datacenter"
 
 
 def _paths(peers: list[str]) -> str:

@@ -1,4 +1,4 @@
-"""Keeps the modes of all paths and of the node, logs their changes, and answers ``/api/v1/mode``."""
+"""Tracks the modes of all paths and of the node, logs changes, and serves ``/api/v1/mode``."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ SWITCHES_KEPT: Final = 32
 
 
 class ModeWatch:
-    """Made by the environment when something first asks for modes."""
+    """Tracks the network modes of the node and its paths. Created on first use."""
 
     def __init__(self, settings: DwcpSettings) -> None:
         detection = settings.detection
@@ -79,7 +79,7 @@ class ModeWatch:
         return [track.as_mode(track.measure) for track in self._paths.values() if track.measure]
 
     def review(self) -> None:
-        """Decide anew; also without a new measure, since a cool-down may be over."""
+        """Re-evaluate the node's mode, which can change without new data when a cool-down ends."""
         named: dict[str, str] = {
             peer: track.name
             for peer, track in self._paths.items()
@@ -120,7 +120,7 @@ class ModeWatch:
         )
 
     def as_json(self) -> JsonObject:
-        """What ``/api/v1/mode`` answers; times as seconds ago."""
+        """Return the response of ``/api/v1/mode``, with times as seconds ago."""
         now = trio.current_time()
         mode = self.mode
         return {
@@ -147,7 +147,7 @@ def _without_at(entry: Mapping[str, Any]) -> JsonObject:
 
 
 def _path_as_json(path: PathMode, now: float) -> JsonObject:
-    """A number that nothing was measured for is null here: a zero would be taken for one."""
+    """Convert a path's mode and measurements to JSON, with null for unmeasured values."""
     measure, scores = path.measure, path.scores
     return {
         "peer": path.peer,

@@ -21,4 +21,4 @@ PROBES = (
     Probe("addresses", network.addresses, patient=True),
     Probe("partitions", storage.partitions, patient=True),
 )
-"""In the order facts are shown. ``docs/reference/environment.md`` describes each."""
+"""In display order. ``docs/reference/environment.md`` describes each."""

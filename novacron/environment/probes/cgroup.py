@@ -1,8 +1,7 @@
-"""Limits of the control groups this process is in, version 1, version 2 and both at once.
+"""Reads the cgroup limits of this process, for cgroup v1, v2 and hybrid hosts.
 
-A limit holds for a group and everything below it, so the effective one is the smallest on the way
-up to the mount. Inside a container the mount shows only the container's own groups: limits above
-cannot be seen, and do not show up in any file either.
+The effective limit is the smallest from the process's group up to the mount. Inside a container,
+limits above the container's own groups are not visible.
 """
 
 from __future__ import annotations
@@ -17,12 +16,11 @@ from novacron.environment.probes.storage import Mount, parse_mountinfo
 from novacron.record import Record
 
 NO_LIMIT_BYTES = 2**62
-"""Version 1 writes "no limit" as the largest page-aligned signed 64-bit number, whose exact value
-depends on the page size; no host has half of that."""
+"""cgroup v1 writes "no limit" as about 2**63; the exact value depends on the page size."""
 
 
 class Limits(Record):
-    """The effective limits; None where the groups do not limit, or the controller is not there."""
+    """The effective cgroup limits; None if unlimited or the controller is absent."""
 
     cpus: float | None
     memory_bytes: int | None
@@ -42,7 +40,7 @@ class Membership(Record):
 
 
 def parse_membership(text: str) -> list[Membership]:
-    """Lines of ``/proc/self/cgroup``; those of another shape are passed over."""
+    """Parse ``/proc/self/cgroup``, skipping malformed lines."""
     found = []
     for line in text.splitlines():
         parts = line.split(":", 2)
@@ -53,11 +51,7 @@ def parse_membership(text: str) -> list[Membership]:
 
 
 def parse_limit(text: str | None) -> int | None:
-    """A byte or process count; None for ``max``, -1, the version 1 "no limit", or no file.
-
-    Raises:
-      ValueError: something else, which must not be taken for "no limit".
-    """
+    """Parse a cgroup byte or process limit; None means unlimited. Raises ValueError if invalid."""
     text = (text or "").strip()
     if text in ("", "max", "-1"):
         return None
@@ -66,11 +60,7 @@ def parse_limit(text: str | None) -> int | None:
 
 
 def parse_cpu_max(text: str | None) -> float | None:
-    """CPUs of version 2's ``cpu.max``: ``max 100000`` or ``150000 100000``.
-
-    Raises:
-      ValueError: the text has another shape.
-    """
+    """Parse cgroup v2 ``cpu.max`` into a CPU count, or None if unlimited. Raises ValueError."""
     words = (text or "").split()
     if not words or words[0] == "max":
         return None
@@ -78,11 +68,7 @@ def parse_cpu_max(text: str | None) -> float | None:
 
 
 def parse_cpu_quota(quota: str | None, period: str | None) -> float | None:
-    """CPUs of version 1's ``cpu.cfs_quota_us`` (-1: no limit) and ``cpu.cfs_period_us``.
-
-    Raises:
-      ValueError: the text has another shape.
-    """
+    """Convert a cgroup v1 CFS quota and period to CPUs, or None if unlimited. Raises ValueError."""
     quota, period = (quota or "").strip(), (period or "").strip()
     if quota in ("", "-1") or not period:
         return None
@@ -90,10 +76,10 @@ def parse_cpu_quota(quota: str | None, period: str | None) -> float | None:
 
 
 def directories(path: str, mount: Mount) -> list[str]:
-    """Where a group's files are, the group first, then its parents up to the mount.
+    """Return the directory of the cgroup *path*, followed by its parents up to the mount.
 
-    *path* is relative to the reader's cgroup namespace, the mount's root too. A group outside of
-    what is mounted (``/../..``, or another container's) leaves only the mount itself.
+    *path* and the mount's root are relative to the reader's cgroup namespace. For a group outside
+    the mount (``/../..``, or another container's), only the mount itself is returned.
     """
     path, root = posixpath.normpath(path), posixpath.normpath(mount.root)
     if root != "/":
@@ -106,11 +92,9 @@ def directories(path: str, mount: Mount) -> list[str]:
 
 
 def limits(machine: Machine) -> Limits:
-    """The effective limits of this process.
+    """Return the effective cgroup limits of this process.
 
-    Raises:
-      OSError, ValueError: a file cannot be read or understood. A limit that may be there must not
-        be reported as none.
+    Raises OSError or ValueError for an unreadable or invalid file rather than report no limit.
     """
     memberships = parse_membership(machine.read("/proc/self/cgroup"))
     mounts = parse_mountinfo(machine.read("/proc/self/mountinfo"))
@@ -157,7 +141,7 @@ def ask(machine: Machine) -> Value:
 
 
 def _groups(memberships: list[Membership], mounts: list[Mount]) -> Iterator[tuple[str, list[str]]]:
-    """Each controller with the directories of its group; version 2 under the empty name."""
+    """Yield each cgroup controller with its directories; cgroup v2 has the empty name."""
     for membership in memberships:
         for mount in mounts:
             if not membership.controllers:

@@ -8,14 +8,11 @@ from novacron.environment.fact import FactUnknownError, Value
 from novacron.environment.machine import Machine
 
 FLAGS = frozenset({"vmx", "svm", "hypervisor", "aes", "avx2", "avx512f", "sha_ni", "amx_tile"})
-"""The CPU flags that matter to a node: virtualisation, encryption, encoding, learning."""
+"""The CPU flags relevant to virtualisation, encryption, compression and ML."""
 
 
 def parse_cpuinfo(text: str) -> dict[str, Value]:
-    """Model, physical cores, sockets and flags of ``/proc/cpuinfo``; None for what it lacks.
-
-    Other architectures than x86 name other fields, or none: nothing is required.
-    """
+    """Parse model, cores, sockets and flags from ``/proc/cpuinfo``; None for missing fields."""
     model: str | None = None
     flags: set[str] = set()
     cores: set[tuple[str, str]] = set()
@@ -44,11 +41,7 @@ def parse_cpuinfo(text: str) -> dict[str, Value]:
 
 
 def parse_cpu_list(text: str) -> set[int]:
-    """CPU numbers of the kernel's list format, ``0-3,8,10-11``.
-
-    Raises:
-      ValueError: not such a list, or one of more CPUs than Linux can have.
-    """
+    """Parse a kernel CPU list such as ``0-3,8,10-11``; raise ValueError if it is invalid."""
     cpus: set[int] = set()
     for part in text.strip().split(","):
         if not part.strip():
@@ -56,8 +49,7 @@ def parse_cpu_list(text: str) -> set[int]:
         first, separator, last = part.partition("-")
         low = int(first)
         high = int(last) if separator else low
-        # 8192 is the largest NR_CPUS a kernel is built with; the bound keeps a damaged file from
-        # filling the memory.
+        # NR_CPUS is at most 8192; the bound keeps a corrupt file from exhausting memory.
         if not 0 <= low <= high < 65536:
             raise ValueError(f"not a list of CPUs: {text!r}")
         cpus.update(range(low, high + 1))
@@ -65,25 +57,22 @@ def parse_cpu_list(text: str) -> set[int]:
 
 
 def usable_cpus() -> int:
-    """CPUs this process may run on, by affinity and cpuset (the kernel combines them)."""
+    """Return the number of CPUs this process may run on, by affinity and cpuset."""
     return len(os.sched_getaffinity(0))
 
 
 def cpu(machine: Machine) -> Value:
-    """CPUs: how many there are, how many this process may use, what they can do."""
+    """Return the host's online and usable CPU counts, model, topology and flags."""
     info = parse_cpuinfo(machine.read("/proc/cpuinfo"))
     online = machine.read_if_there("/sys/devices/system/cpu/online")
     count = len(parse_cpu_list(online)) if online else os.cpu_count()
     if not count:
-        raise FactUnknownError("the kernel does not say how many CPUs there are")
+        raise FactUnknownError("the kernel does not report the number of CPUs")
     return {"online": count, "usable": usable_cpus(), **info}
 
 
 def parse_meminfo(text: str) -> dict[str, int]:
-    """Fields of ``/proc/meminfo``: bytes where it says kB, else plain counts.
-
-    Lines that have another shape are passed over: the file grows with the kernel.
-    """
+    """Parse ``/proc/meminfo``, converting kB values to bytes and skipping unknown line formats."""
     fields: dict[str, int] = {}
     for line in text.splitlines():
         key, separator, rest = line.partition(":")
@@ -97,7 +86,7 @@ def parse_meminfo(text: str) -> dict[str, int]:
 
 
 def memory(machine: Machine) -> Value:
-    """Memory and huge pages, from ``/proc/meminfo``."""
+    """Return the host's memory, swap and huge page figures from ``/proc/meminfo``."""
     fields = parse_meminfo(machine.read("/proc/meminfo"))
     if not fields.get("MemTotal"):
         raise FactUnknownError("/proc/meminfo has no MemTotal")
@@ -116,7 +105,7 @@ NODES = "/sys/devices/system/node"
 
 
 def numa(machine: Machine) -> Value:
-    """Memory nodes and the CPUs beside them."""
+    """Return the host's NUMA nodes with their CPUs and memory."""
     nodes = []
     for name in machine.list(NODES):
         if not name.startswith("node") or not name[4:].isdigit():
@@ -134,6 +123,6 @@ def numa(machine: Machine) -> Value:
 
 
 def _total(text: str) -> int | None:
-    # "Node 0 MemTotal:  16384 kB": the same format as /proc/meminfo behind two more words.
+    # "Node 0 MemTotal:  16384 kB": the /proc/meminfo format with a two-word prefix.
     lines = (" ".join(line.split()[2:]) for line in text.splitlines())
     return parse_meminfo("\n".join(lines)).get("MemTotal")

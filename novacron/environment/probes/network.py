@@ -18,20 +18,19 @@ KINDS = {ARPHRD_ETHER: "ethernet", ARPHRD_INFINIBAND: "infiniband", ARPHRD_LOOPB
 
 
 def parse_count(text: str | None) -> int | None:
-    """A number that is not negative; None for anything else (-1 is the kernel's "unknown")."""
+    """Parse a non-negative integer; return None for anything else, such as -1 for "unknown"."""
     text = (text or "").strip()
     return int(text) if text.isascii() and text.isdigit() and len(text) <= 18 else None
 
 
 def parse_speed_bps(text: str | None) -> int | None:
-    """Bits a second of ``speed``, which is in Mbit/s. Drivers say -1, 0 or 2**32 - 1 for unknown
-    (SPEED_UNKNOWN of ethtool, cast by some)."""
+    """Convert a sysfs link ``speed`` in Mbit/s to bit/s; -1, 0 and 2**32 - 1 mean unknown."""
     speed = parse_count(text)
     return speed * 1_000_000 if speed and speed < 2**31 - 1 else None
 
 
 def fastest_bps(interfaces: Value) -> int | None:
-    """The speed of the fastest physical link that is up; None where none says its speed."""
+    """Return the speed in bit/s of the fastest link that is up, or None if none reports one."""
     speeds = [
         entry["speed_bps"]
         for entry in interfaces
@@ -41,7 +40,7 @@ def fastest_bps(interfaces: Value) -> int | None:
 
 
 def interfaces(machine: Machine) -> Value:
-    """Network interfaces: speed, MTU, memory node, driver."""
+    """Return the host's network interfaces with their speed, MTU, NUMA node and driver."""
     return [
         _interface(machine, name)
         for name in machine.list(NETWORK)
@@ -69,8 +68,7 @@ FAMILIES = {socket.AF_INET: "ipv4", socket.AF_INET6: "ipv6"}
 
 
 def addresses(machine: Machine) -> Value:
-    # About 10 ms of imports, so only when asked; the node does not wait for this probe.
-    """Addresses of the network interfaces, through psutil (the standard library cannot list them)."""
+    """Return the IP addresses of each interface. Deferred: importing psutil takes 10 ms."""
     import psutil
 
     return {
@@ -89,13 +87,13 @@ def addresses(machine: Machine) -> Value:
 
 
 def congestion(machine: Machine) -> Value:
-    """TCP congestion control: what the kernel has, what everybody may use, what this node may use."""
+    """Return the TCP congestion control algorithms: available, allowed, permitted and default."""
     available = tcp.available()
     return {
         "available": list(available),
         "allowed": list(tcp.allowed()),
-        # Asked of the kernel and not derived: a privileged process may choose what is not in the
-        # allowed list, and a BPF program may refuse what is.
+        # Tested rather than derived: a privileged process may use algorithms outside the allowed
+        # list, and a BPF program may reject ones in it.
         "permitted": [name for name in available if tcp.permitted(name)],
         "default": tcp.default(),
     }
@@ -105,8 +103,8 @@ RDMA_DEVICES = "/sys/class/infiniband"
 
 
 def rdma(machine: Machine) -> Value:
-    """RDMA devices, and where there is none, why."""
-    native()  # without the compiled module nothing can be said: unknown, for that reason
+    """Return the host's RDMA devices, or the reason why there are none."""
+    native()  # Without the C library this raises, and the fact is unknown.
     try:
         found = verbs.devices()
     except NativeUnavailableError as exc:
@@ -136,5 +134,5 @@ def rdma(machine: Machine) -> Value:
 
 
 def _numa_node(machine: Machine, device: str) -> int | None:
-    """None on a host with only one node (-1 in sysfs)."""
+    """Return a device's NUMA node, or None on a single-node host (-1 in sysfs)."""
     return parse_count(machine.read_if_there(f"{device}/device/numa_node"))

@@ -12,22 +12,15 @@ from novacron.record import Record
 class Space(Record):
     total_bytes: int
     free_bytes: int
-    """As ``df`` shows it: without the reserve for root, also for root. Filling the reserve takes
-    the system down with the node."""
+    """As in ``df``: excludes root's reserve even for root, since filling it breaks the host."""
     free_inodes: int | None
-    """None where the file system makes inodes as needed (btrfs)."""
+    """None if the file system allocates inodes dynamically (btrfs)."""
     read_only: bool
     device: int
 
 
 def measure(path: str) -> Space:
-    """The space of the file system that *path*, or its nearest existing parent, lies on.
-
-    Blocks for as long as the file system does.
-
-    Raises:
-      OSError: the file system does not answer.
-    """
+    """Return the size and free space of the file system of *path*. Blocks; raises OSError."""
     path = nearest(path)
     status = os.statvfs(path)
     return Space(
@@ -40,7 +33,7 @@ def measure(path: str) -> Space:
 
 
 def nearest(path: str) -> str:
-    """*path* or its first parent that exists, resolved."""
+    """Resolve *path* and return it, or its nearest parent that exists."""
     path = os.path.realpath(path)
     while not os.path.exists(path) and path != "/":
         path = os.path.dirname(path)
@@ -48,7 +41,7 @@ def nearest(path: str) -> str:
 
 
 def disk(machine: Machine) -> Value:
-    """The file system of the data directory."""
+    """Return the size, free space and type of the data directory's file system."""
     space = measure(machine.data_directory)
     path = nearest(machine.data_directory)
     mount = mount_of(path, parse_mountinfo(machine.read("/proc/self/mountinfo")))
@@ -89,10 +82,7 @@ class Mount(Record):
 
 
 def parse_mountinfo(text: str) -> list[Mount]:
-    """Mounts in the kernel's order: a later one hides an earlier one on the same point.
-
-    Lines of another shape are passed over. Format: proc_pid_mountinfo(5).
-    """
+    """Parse proc_pid_mountinfo(5), skipping malformed lines. Later mounts hide earlier ones."""
     mounts = []
     for line in text.splitlines():
         before, separator, after = line.partition(" - ")
@@ -105,7 +95,7 @@ def parse_mountinfo(text: str) -> list[Mount]:
 
 
 def mount_of(path: str, mounts: list[Mount]) -> Mount | None:
-    """The mount that an absolute, resolved *path* lies on."""
+    """Return the mount that contains the absolute, resolved *path*."""
     best: Mount | None = None
     for mount in mounts:
         inside = mount.point == "/" or path == mount.point or path.startswith(mount.point + "/")
@@ -122,11 +112,9 @@ def _plain(text: str) -> str:
 
 
 def partitions(machine: Machine) -> Value:
-    # About 10 ms of imports, so only when asked; the node does not wait for this probe.
-    """Every mounted file system on a device, through psutil.
+    """Return the file systems mounted from local devices; network file systems could hang.
 
-    Asking an unreachable network file system for its size hangs, which is why only local devices are
-    asked and why this probe has a deadline like all others.
+    Deferred, because importing psutil takes 10 ms.
     """
     import psutil
 
@@ -138,7 +126,7 @@ def partitions(machine: Machine) -> Value:
         try:
             usage = psutil.disk_usage(partition.mountpoint)
         except OSError:
-            # Somebody else's FUSE mount, say: it is there, and its size is not for us to know.
+            # E.g. another user's FUSE mount, whose size is not readable.
             usage = None
         seen[partition.device] = {
             "device": partition.device,
