@@ -48,24 +48,23 @@ from novacron.security.errors import PeerRejectedError
 logger = logging.getLogger("novacron.network")
 
 PROBE_TIMEOUT: Final = 0.8
-"""Seconds; less than a deep check may take, so that the answer is ours and not a timeout's."""
+"""Shorter than a deep health check's timeout, so that the check reports the real cause."""
 
 GOODBYE_TIMEOUT: Final = 3.0
-"""Seconds for a peer to answer a Goodbye before a session with nothing in flight is dropped: a
-dead peer must not hold up the stop of this node for all of boot.stop.drain."""
+"""Idle sessions are then dropped, so that a dead peer does not use up boot.stop.drain."""
 
 PUSH_TIMEOUT_SECONDS: Final = 3.0
-"""For the peers to confirm a removal. Those that take longer, or are down, learn of it later."""
+"""For peers to confirm a removal; slower ones learn of it later."""
 
 MAX_SERIALS: Final = 4096
-"""Nodes whose last certificate is remembered: a data link may outlive their session."""
+"""Nodes whose last certificate is remembered, since a data link may outlive the session."""
 
 ExpulsionWatcher = Callable[[str, NovaCronError], None]
-"""Is told a node's id, and why it is not served any more."""
+"""Called with the id of a node that is no longer trusted, and the reason."""
 
 
 class Network(ObservableComponent, Component):
-    """Ready when the listener is bound; seeds are dialled from then on and waited for by nobody."""
+    """The component that manages peer sessions; ready once listening, without waiting for seeds."""
 
     name: ClassVar[str] = "network"
     phase: ClassVar[Phase] = Phase.CORE
@@ -112,18 +111,18 @@ class Network(ObservableComponent, Component):
 
     @property
     def shut_out(self) -> str:
-        """Why the cluster refuses this node, as a sentence; empty if it does not."""
+        """Why the cluster rejects this node, or an empty string."""
         return self._handshakes.shut_out if self._handshakes is not None else ""
 
     def session(self, node_id: str) -> PeerSession | None:
-        """The session with that node, if there is one; none while two nodes run under its id."""
+        """Return the session with a node, or None if there is none or its id is duplicated."""
         return self._registry.find(node_id)
 
     def sessions(self) -> list[PeerSession]:
         return list(self._registry)
 
     async def wait_sessions_changed(self) -> None:
-        """Return when a session came or went."""
+        """Wait until a session opens or closes."""
         await self._registry.wait_changed()
 
     @property
@@ -134,46 +133,44 @@ class Network(ObservableComponent, Component):
 
     @property
     def has_members(self) -> bool:
-        """Whether this node knows another, also one that is down or known only from before a restart."""
+        """Whether any other node is known, even one that is down."""
         return self._members is not None and bool(self._members.all())
 
     async def wait_for_member(self) -> None:
-        """Return once :attr:`has_members`."""
+        """Wait until another node is known."""
         while not self.has_members:
             await self._registry.wait_changed()
 
     async def reach(self, node: str) -> PeerSession:
-        """The session with *node*; where there is none one is made, and goes on as any other does.
+        """Return a session with *node*, dialling it if necessary.
 
         Args:
-          node: Its name, its id, four or more characters of the beginning of that, or ``host:port``,
-            which may be a seed's; the port may be left out where it is 7401.
+          node: A name, an id, an id prefix of four or more characters, or ``host[:port]``. The
+            default port is 7401.
 
         Raises:
-          PeerUnknownError: no node is known by that name, or no address of it.
-          PeerAmbiguousError: several are.
-          PeerIsSelfError: it is this node's.
-          NodeIdInUseError: two nodes run under its id.
-          AddressInvalidError: *node* has a colon and is no address.
-          NetworkStoppingError: this node makes no sessions any more.
-          NetworkError, SecurityError: none could be made; whether it may work later is on the
-            other axis.
+          PeerUnknownError: the node or its address is unknown.
+          PeerAmbiguousError: several nodes match.
+          PeerIsSelfError: *node* is this node.
+          NodeIdInUseError: two nodes use its id.
+          AddressInvalidError: *node* contains a colon but is not a valid address.
+          NetworkStoppingError: this node is stopping.
+          NetworkError, SecurityError: the connection failed; a TransientError may be retried.
         """
         if self._contacts is None or self._stopping:
             raise NetworkStoppingError(
-                f"no session with {node}", why="the network of this node is not running"
+                f"cannot connect to {node}", why="this node's network component is not running"
             )
         return await self._contacts.reach(node)
 
     def register_handler(self, method: str, handler: RequestHandler) -> None:
-        """Let peers ask for *method*, from now on and on every session. Who may is said by the rule
-        of that name in :data:`novacron.security.access.policy.RULES`.
+        """Serve *method* to all peers, subject to the access rule of the same name.
 
-        Raises:
-          ValueError: somebody else registered it, or it has no rule.
+        See :data:`novacron.security.access.policy.RULES`. Raises ValueError if the method already
+        has a handler or has no rule.
         """
         if method in self._handlers:
-            raise ValueError(f"method {method} has a handler")
+            raise ValueError(f"method {method} already has a handler")
         self._handlers[method] = self._unless_disputed(
             guarded(method, handler, self._security.audit)
         )
@@ -190,18 +187,18 @@ class Network(ObservableComponent, Component):
         self._handlers.pop(method, None)
 
     def watch_expulsions(self, watcher: ExpulsionWatcher) -> None:
-        """Have *watcher* called for each node that is not to be served any more, to end what it has
-        beside its session."""
+        """Call *watcher* for each node that loses trust, so that it can close other connections."""
         self._watchers.append(watcher)
 
     def unwatch_expulsions(self, watcher: ExpulsionWatcher) -> None:
-        """Harmless when repeated."""
         if watcher in self._watchers:
             self._watchers.remove(watcher)
 
     def expel_revoked(self) -> list[tuple[str, NovaCronError]]:
-        """End the sessions whose certificate is revoked or from a replaced authority, and call the watchers
-        for each node that last showed such a certificate. Returns these nodes, with the reason."""
+        """Disconnect peers whose certificate is revoked or from a retired CA, and notify watchers.
+
+        Returns the id of each node that last presented such a certificate, with the reason.
+        """
         expelled: list[tuple[str, NovaCronError]] = []
         for session in self._registry.all():
             error = self._distrusted(session.node_id, session.serial, session.issuer)
@@ -218,17 +215,21 @@ class Network(ObservableComponent, Component):
         return expelled
 
     async def renew_session(self, session: PeerSession) -> None:
-        """Make another session with the node at the other end, which this node has dialled: both ends
-        show their present certificates, and the other session ends when what is in flight there is
-        answered. Raises as :meth:`reach`."""
+        """Replace a session that this node dialled with one using the current certificates.
+
+        The old session closes once its requests are answered. Raises as :meth:`reach`.
+        """
         if self._contacts is not None:
             await self._contacts.again(session)
 
     # The component contract ------------------------------------------------------------------
 
     async def initialize(self, nursery: trio.Nursery) -> None:
-        """Raises what :func:`~novacron.network.tcp_tls.open_tls_listener` does, and
-        AddressInvalidError for a seed or advertised address that is none."""
+        """Open the peer listener and start dialling the seeds.
+
+        Raises as ``open_tls_listener``, or AddressInvalidError for a bad seed or advertised
+        address.
+        """
         self._reset()
         settings = self._settings
         seeds = [(*parse_address(seed, "network.seeds"), seed) for seed in settings.seeds]
@@ -263,7 +264,7 @@ class Network(ObservableComponent, Component):
 
         def serve(session: PeerSession, address: str) -> None:
             self._admit(session, address)
-            # It serves everybody, not only the call that has dialled.
+            # The session is shared, so detach it from the dialling caller's trace span.
             spans.within(None).run(nursery.start_soon, self._serve_dialled, session)
 
         own = own_member(
@@ -299,7 +300,7 @@ class Network(ObservableComponent, Component):
             self._accept_loop.stop()
         self._dialling.cancel()
         for session in self._registry.all():
-            session.leave(GoodbyeReason.STOPPING, "the node stops")
+            session.leave(GoodbyeReason.STOPPING, "the node is stopping")
         with trio.move_on_after(GOODBYE_TIMEOUT):
             await self._registry.wait_empty()
         for session in self._registry.all():
@@ -308,7 +309,7 @@ class Network(ObservableComponent, Component):
         await self._registry.wait_empty()
 
     async def shutdown(self) -> None:
-        """The sessions that are left end when the nursery is cancelled, right after this."""
+        """Stop listening and dialling; the remaining sessions end when the nursery is cancelled."""
         self._stopping = True
         if self._accept_loop is not None:
             self._accept_loop.stop()
@@ -320,16 +321,20 @@ class Network(ObservableComponent, Component):
     async def health_check(self, depth: HealthDepth) -> Health:
         loop = self._accept_loop
         if loop is None or not loop.accepting:
-            return Health(HealthState.UNHEALTHY, "the peer listener does not accept connections")
+            return Health(HealthState.UNHEALTHY, "the peer listener is not accepting connections")
         details = {"sessions": len(self._registry), **loop.statistics()}
         if depth is not HealthDepth.SHALLOW:
             if not loop.saturated and not await loop.probe(PROBE_TIMEOUT):
                 return Health(
-                    HealthState.UNHEALTHY, "the peer listener did not take a connection", details
+                    HealthState.UNHEALTHY,
+                    "the peer listener did not accept a test connection",
+                    details,
                 )
-            # Any member serves as well as a seed, which may be gone for good.
+            # Any member will do, since a seed may be permanently gone.
             if self._seeds and all(seed.failed for seed in self._seeds) and not self.sessions():
-                return Health(HealthState.DEGRADED, "no session with any of network.seeds", details)
+                return Health(
+                    HealthState.DEGRADED, "cannot connect to any of network.seeds", details
+                )
         if self._claims is not None and (places := self._claims.addresses()):
             return Health(HealthState.DEGRADED, self._claims.sentence(*places), details)
         return Health(HealthState.HEALTHY, "", details)
@@ -345,7 +350,7 @@ class Network(ObservableComponent, Component):
         }
 
     def nodes(self) -> list[dict[str, Any]]:
-        """Every node of the cluster that is known, this one first."""
+        """List all known nodes of the cluster, this one first."""
         if self._members is None:
             return []
         own = self._members.own
@@ -359,13 +364,13 @@ class Network(ObservableComponent, Component):
         return rows
 
     async def witnesses(self, node_id: str) -> list[str]:
-        """Ids of the nodes, this one too, whose ping that node answers. Its dead sessions are closed."""
+        """Return the ids of the nodes that can ping *node_id*, closing its dead sessions."""
         return await witnesses(self._registry, self._identity.node_id, node_id)
 
     async def remove_member(self, node_id: str) -> bool:
-        """Remove that node here, durably, and on all peers. False: there is a session with it.
+        """Durably remove a node here and on all peers; return False if it is still connected.
 
-        Raises OSError: the removal could not be saved.
+        Raises OSError if the removal cannot be saved.
         """
         if not self.members.remove(node_id):
             return False
@@ -394,11 +399,11 @@ class Network(ObservableComponent, Component):
         try:
             await self._serve(session)
         except Exception:
-            # As for accepted ones: one peer must not be able to end the component.
+            # As with accepted sessions, one peer must not be able to crash the component.
             logger.exception("a peer session failed", extra={"peer": session.node_id})
 
     def _admit(self, session: PeerSession, dialled: str | None) -> None:
-        """Put *session* into the registry; :meth:`_serve` takes it out."""
+        """Add *session* to the registry; :meth:`_serve` removes it."""
         assert self._contacts is not None
         assert self._disputes is not None
         assert self._handshakes is not None
@@ -412,14 +417,14 @@ class Network(ObservableComponent, Component):
         while len(self._last_certificates) > MAX_SERIALS:
             del self._last_certificates[next(iter(self._last_certificates))]
         if self._distrusted(session.node_id, session.serial, session.issuer) is not None:
-            # Revoked while the two shook hands.
+            # Revoked during the handshake.
             self.expel_revoked()
         elif self._stopping:
-            session.leave(GoodbyeReason.STOPPING, "the node stops")
+            session.leave(GoodbyeReason.STOPPING, "the node is stopping")
 
     def _distrusted(self, node_id: str, serial: str, issuer: str) -> PeerRejectedError | None:
         certificates = self._security.certificates
-        what = f"node {node_id} is not served any more"
+        what = f"node {node_id} is no longer trusted"
         found = certificates.revocations.find(serial)
         if found is not None:
             error = PeerRejectedError(
@@ -432,27 +437,26 @@ class Network(ObservableComponent, Component):
         if certificates.replaced(issuer):
             return PeerRejectedError(
                 what,
-                why=f"its certificate {serial} is of an authority that this cluster has replaced",
-                remedy="with a newer certificate it comes back by itself; else it has to join again, "
-                "see the runbook authority-key",
+                why=f"its certificate {serial} was issued by a retired CA",
+                remedy="renew its certificate so that it reconnects, or join it again; see the runbook authority-key",
             )
         return None
 
     async def _serve(self, session: PeerSession) -> None:
         fields = {"peer": session.node_id, "role": str(session.role)}
-        logger.info("session with %s", session.stream.peer_address, extra=fields)
+        logger.info("peer session opened with %s", session.stream.peer_address, extra=fields)
         try:
             outcome = await session.run()
         finally:
             self._registry.remove(session)
         if isinstance(outcome, Closed):
             SESSIONS_ENDED.inc("goodbye")
-            logger.info("session ended", extra=fields)
+            logger.info("peer session closed", extra=fields)
         else:
             SESSIONS_ENDED.inc(outcome.reason)
             assert self._handshakes is not None
             error = self._handshakes.explain(outcome.error)
-            logger.warning("session lost: %s", error, extra=fields)
+            logger.warning("peer session lost: %s", error, extra=fields)
 
 
 def _row(member: Member, state: str, seen_seconds: float) -> dict[str, Any]:

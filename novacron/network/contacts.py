@@ -18,25 +18,23 @@ from novacron.network.session import PeerSession
 from novacron.protocol.states import State
 
 MIN_PREFIX: Final = 4
-"""Characters of a node's id. Fewer would mean another node as soon as the cluster has grown."""
+"""A shorter node id prefix would become ambiguous as the cluster grows."""
 MAX_NODES: Final = 1024
-"""Nodes whose addresses are remembered; the ones not met for the longest time are forgotten."""
+"""Nodes whose addresses are remembered; the least recently seen are evicted."""
 MAX_ADDRESSES: Final = 3
-"""Addresses of one node: the one that it advertises, and one or two it is dialled at."""
+"""Per node: the advertised address, and one or two that it was dialled at."""
 MAX_NAMED: Final = 8
-"""Nodes that an error names."""
 _ID_CHARACTERS: Final = frozenset("0123456789abcdef-")
-"""A name with any other is a host's. A host that is called by these alone needs its port."""
+"""Any other character makes it a host name. A host name of only these needs a port."""
 DEFAULT_PORT: Final = 7401
-"""For a host that is named without a port: the default of ``network.port``."""
+"""The default of ``network.port``."""
 
 Serve = Callable[[PeerSession, str], None]
-"""Puts a session that was dialled at an address into the registry, at once, and starts the task
-that runs it to its end."""
+"""Registers a dialled session and starts the task that runs it."""
 
 
 class _Attempt:
-    """A connection that is being made, for all who want one to that address."""
+    """A connection attempt shared by all callers that want the same address."""
 
     def __init__(self) -> None:
         self.done = trio.Event()
@@ -45,7 +43,7 @@ class _Attempt:
 
 
 class Contacts:
-    """Finds sessions by the names operators use, and makes those that are not there."""
+    """Resolves node names, ids and addresses to sessions, dialling when necessary."""
 
     def __init__(
         self, members: Members, registry: SessionRegistry, dial: Dial, serve: Serve
@@ -58,13 +56,11 @@ class Contacts:
         self._serve = serve
         self._attempts: dict[str, _Attempt] = {}
         self._addresses: dict[str, list[str]] = {}
-        # Only what was dialled: an address that a node merely advertises may be another node's,
-        # and a caller that names that address means the other one.
+        # Dialled addresses only: an advertised one may really belong to another node.
         self._dialled: dict[str, str] = {}
 
     def learn(self, session: PeerSession, dialled: str | None) -> None:
-        """Remember where the node of *session* can be reached: at *dialled*, where this node
-        reached it, or where it says."""
+        """Record the addresses at which a session's peer was dialled or says that it listens."""
         addresses = self._addresses.pop(session.node_id, [])
         self._addresses[session.node_id] = addresses
         advertised = session.peer.address if session.peer is not None else ""
@@ -83,12 +79,11 @@ class Contacts:
             del self._dialled[next(iter(self._dialled))]
 
     async def connect(self, host: str, port: int) -> PeerSession:
-        """A new session with the node at that address, already being served. Concurrent callers get
-        the same session, or the same error.
+        """Dial an address and return the running session; concurrent callers share the result.
 
         Raises:
-          NetworkError, SecurityError: none could be made.
-          SelfDialledError: this node is there.
+          NetworkError, SecurityError: the connection failed.
+          SelfDialledError: the address is this node's.
         """
         address = join_address(host, port)
         while (attempt := self._attempts.get(address)) is not None:
@@ -97,7 +92,7 @@ class Contacts:
                 return attempt.session
             if attempt.error is not None:
                 raise attempt.error
-            # The caller that made the attempt was cancelled, which is no answer for the others.
+            # The dialling caller was cancelled, so another one must try.
         attempt = self._attempts[address] = _Attempt()
         try:
             attempt.session = await self._dial(host, port)
@@ -121,11 +116,11 @@ class Contacts:
             except NovaCronError as exc:
                 failure = exc
         raise failure or PeerUnknownError(
-            f"cannot reach node {session.node_id}", why="it is not known where it listens"
+            f"cannot reach node {session.node_id}", why="its address is unknown"
         )
 
     async def reach(self, node: str) -> PeerSession:
-        """See :meth:`novacron.network.component.Network.reach`."""
+        """Return a session with *node*; see :meth:`.Network.reach`."""
         if node.startswith("[") and node.endswith("]"):
             return await self._reach_address(f"{node}:{DEFAULT_PORT}")
         if ":" in node:
@@ -151,7 +146,7 @@ class Contacts:
         except SelfDialledError:
             raise _self_error(text) from None
         for seed in seeds:
-            # So that the seed holds this session instead of making another one.
+            # So that the seed adopts this session instead of dialling another.
             seed.node_id = session.node_id
         await self._registry.check(session.node_id)
         return self._live(session.node_id) or session
@@ -170,45 +165,45 @@ class Contacts:
         for address in dict.fromkeys(addresses):
             if (other := self._dialled.get(address, node_id)) != node_id and self._live(other):
                 # Dialling it would replace that session at every attempt to reach a dead member.
-                found = f"{address} is node {other} now"
+                found = f"{address} now belongs to node {other}"
                 continue
             try:
                 session = await self.connect(*parse_address(address))
             except SelfDialledError:
-                found = f"{address} is this node now"
+                found = f"{address} now belongs to this node"
             except NovaCronError as exc:
                 failure = exc
             else:
                 if session.node_id == node_id:
                     await self._registry.check(node_id)
                     return self._live(node_id) or session
-                found = f"{address} is node {session.node_id} now"
+                found = f"{address} now belongs to node {session.node_id}"
         if failure is not None:
             raise failure
         raise PeerUnknownError(
             f"cannot reach node {text}",
-            why=found or "there is no session with it, and it said no address to reach it by",
-            remedy="name it as host:port, or put that into network.seeds",
+            why=found or "it is not connected and has not advertised an address",
+            remedy="specify it as host:port, or add that address to network.seeds",
             key="network.seeds",
         )
 
     def _named(self, text: str) -> str | None:
-        """The id of the node that people call *text*; None where none is called so."""
+        """Return the id of the node named *text*, or None."""
         found = self._members.find(text)
         if len(found) > 1:
             raise PeerAmbiguousError(
-                f"{text!r} may be any of several nodes",
+                f"ambiguous node name {text!r}",
                 why=f"{_listed(found)} have that name",
-                remedy="give the beginning of its id, or set system.name on each of them",
+                remedy="specify a node id prefix, or give each node a unique system.name",
             )
         if found == [self._own_id]:
             raise _self_error(text)
         return found[0] if found else None
 
     def _resolve(self, text: str) -> str:
-        """The id of the node that *text* names, by all of it or by its beginning."""
+        """Return the full id of the node whose id starts with *text*."""
         name = text.lower()
-        # A dict keeps the order; sessions come first, as what an operator sees as "the" nodes.
+        # A dict keeps the order, so that connected nodes are listed first.
         known = dict.fromkeys(self._known())
         if name in known:
             return name
@@ -220,15 +215,14 @@ class Contacts:
                 return matches[0]
             if matches:
                 raise PeerAmbiguousError(
-                    f"{text!r} may be any of several nodes",
+                    f"ambiguous node id prefix {text!r}",
                     why=_listed(matches),
-                    remedy="give more of its id",
+                    remedy="specify more characters of the id",
                 )
         raise PeerUnknownError(
-            f"no node is known as {text!r}",
-            why=f"known are {_listed(list(known))}" if known else "this node knows no other yet",
-            remedy=f"give a node's name, its id, {MIN_PREFIX} or more characters of its beginning, or "
-            "host:port; `novacron nodes` lists them",
+            f"unknown node {text!r}",
+            why=f"known nodes: {_listed(list(known))}" if known else "no other nodes are known yet",
+            remedy=f"specify a node name, an id prefix of at least {MIN_PREFIX} characters, or host:port; `novacron nodes` lists them",
         )
 
     def _known(self) -> list[str]:
@@ -242,7 +236,7 @@ class Contacts:
         )
 
     def _live(self, node_id: str) -> PeerSession | None:
-        """The node's session, unless it is about to end and takes no requests."""
+        """Return the node's session, unless it is closing."""
         session = self._registry.find(node_id)
         if session is None or session.outcome is not None:
             return None
@@ -250,14 +244,14 @@ class Contacts:
 
 
 def parse_address(text: str, key: str = "") -> tuple[str, int]:
-    """Host and port of *text*, the value of *key*. Raises AddressInvalidError."""
+    """Split *text*, the value of *key*, into host and port. Raises AddressInvalidError."""
     try:
         return split_address(text)
     except ValueError:
         raise AddressInvalidError(
-            f"{text!r} is not an address",
-            why="it has to be host:port, or [address]:port for IPv6",
-            remedy="correct it",
+            f"invalid address {text!r}",
+            why="expected host:port, or [address]:port for IPv6",
+            remedy="correct the address",
             key=key,
         ) from None
 
@@ -269,5 +263,5 @@ def _listed(nodes: list[str]) -> str:
 
 def _self_error(text: str) -> PeerIsSelfError:
     return PeerIsSelfError(
-        f"{text} is this node itself", remedy="name another node; a local copy needs no transfer"
+        f"{text} is the local node", remedy="specify another node; a local copy needs no transfer"
     )

@@ -1,4 +1,4 @@
-"""The errors of connecting to a peer, of naming one, and of its answers."""
+"""Errors of resolving, connecting to and calling a peer."""
 
 from __future__ import annotations
 
@@ -18,25 +18,25 @@ from novacron.errors import (
 
 
 class AcceptExhaustedError(NetworkError, LimitError):
-    """No descriptor or memory is left for another connection. Pause, then accept again."""
+    """Out of file descriptors or memory for a new connection; pause, then accept again."""
 
     code: ClassVar[str] = "network.accept_exhausted"
 
 
 class AcceptAbortedError(NetworkError, TransientError):
-    """The connection went away before it was accepted. Accept the next."""
+    """The connection was aborted before it was accepted."""
 
     code: ClassVar[str] = "network.accept_aborted"
 
 
 class ConnectError(NetworkError, TransientError):
-    """No connection could be made."""
+    """The TCP connection to a peer failed."""
 
     code: ClassVar[str] = "network.connect"
 
 
 class TlsError(NetworkError, RemoteProtocolError):
-    """TLS could not be agreed on. ``reason`` is one short word for metrics."""
+    """The TLS handshake failed; ``reason`` is a short label for metrics."""
 
     code: ClassVar[str] = "network.tls"
 
@@ -46,19 +46,19 @@ class TlsError(NetworkError, RemoteProtocolError):
 
 
 class PeerUnknownError(NetworkError, NotFoundError):
-    """No node is known by that name, or no way to it."""
+    """The node is unknown, or has no known address."""
 
     code: ClassVar[str] = "network.peer_unknown"
 
 
 class PeerAmbiguousError(NetworkError, InvalidError):
-    """Several nodes are meant by that name."""
+    """A name or id prefix matches several nodes."""
 
     code: ClassVar[str] = "network.peer_ambiguous"
 
 
 class PeerIsSelfError(NetworkError, InvalidError):
-    """The name is this node's own."""
+    """The name refers to the local node."""
 
     code: ClassVar[str] = "network.peer_is_self"
 
@@ -71,29 +71,28 @@ class NodeIdInUseError(NetworkError, ConflictError):
     def __init__(self, node_id: str, address: str) -> None:
         super().__init__(
             f"node id {node_id} is in use at {address}",
-            why="two nodes run under it, as after a data directory was copied; which of them is meant "
-            "cannot be told",
+            why="two nodes are running with this id, probably because a data directory was copied",
             remedy="stop the copy; to keep it, run `novacron identity new` there and start it again",
         )
 
 
 class PeerForbiddenError(NetworkError, DeniedError):
-    """No rule allows a node what this peer asked for."""
+    """The access rules deny the peer's request."""
 
     code: ClassVar[str] = "network.forbidden"
 
 
 class NetworkStoppingError(NetworkError, UnavailableError):
-    """This node stops, or has not started; it makes no more sessions."""
+    """This node is stopping or has not started, and opens no sessions."""
 
     code: ClassVar[str] = "network.stopping"
 
 
 class RequestFailedError(NetworkError, UnavailableError):
-    """The peer answered a request with a failure; ``status`` is its code."""
+    """The peer responded to a request with an error; ``status`` is its code."""
 
     code: ClassVar[str] = "network.request_failed"
 
     def __init__(self, method: str, status: int, message: str) -> None:
-        super().__init__(f"the peer could not do {method}", why=message or f"status {status}")
+        super().__init__(f"request {method} failed on the peer", why=message or f"status {status}")
         self.status = status

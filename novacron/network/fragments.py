@@ -1,4 +1,4 @@
-"""Requests and answers that are longer than a frame: the first fragment is sent, and the peer fetches the rest."""
+"""Messages larger than a frame: the first fragment is sent, and the peer fetches the rest."""
 
 from __future__ import annotations
 
@@ -10,33 +10,30 @@ from novacron.protocol.events import ConnectionLostError
 from novacron.units import MIB
 
 MOST: Final = 64 * MIB
-"""Bytes of a message."""
 _MARK: Final = b"\x01"
-"""No whole message may begin so."""
+"""An unfragmented message must not start with this."""
 _HEAD: Final = 17
-"""Bytes before the first fragment: the mark, the message's id, its length."""
+"""The marker, the message id and the total length."""
 _HELD: Final = 8
-"""Messages of which somebody still has to fetch the rest."""
 _ROOM: Final = 1024
-"""Bytes of a frame that are not the message's."""
 
 
 def room(session: PeerSession) -> int:
-    """Bytes of a message that fit into one frame."""
+    """Return how many bytes of a message fit in one frame to this peer."""
     assert session.peer is not None
     frame = session.peer.max_frame_bytes
     return max(frame - _ROOM, frame // 2)
 
 
 class Fragments:
-    """Splits and reassembles messages. Register :meth:`tell_rest` as the handler of *method*."""
+    """Splits and reassembles messages. Register :meth:`serve_fragment` to handle *method*."""
 
     def __init__(self, method: str) -> None:
         self._method = method
         self._held: dict[bytes, tuple[str, bytes]] = {}
 
     def first(self, session: PeerSession, message: bytes) -> bytes:
-        """*message*, or its first fragment."""
+        """Return *message* if it fits a frame, else its first fragment, retaining the rest."""
         most = room(session)
         if len(message) <= most:
             return message
@@ -47,7 +44,7 @@ class Fragments:
         return _MARK + id + len(message).to_bytes(8) + message[: most - _HEAD]
 
     async def tell_rest(self, session: PeerSession, request: bytes) -> bytes:
-        """The next fragment; empty where the message is not here any more, or for another node."""
+        """Return the requested fragment; empty if the message is gone or is for another node."""
         id, start = request[:8], int.from_bytes(request[8:16])
         owner, message = self._held.get(id, ("", b""))
         if owner != session.node_id:
@@ -58,7 +55,7 @@ class Fragments:
         return found
 
     async def whole(self, session: PeerSession, message: bytes, within: float) -> bytes:
-        """*message* with what the peer still has of it. Raises NetworkError: it has that no more."""
+        """Fetch the remaining fragments of *message* from the peer. Raises NetworkError."""
         if message[:1] != _MARK:
             return message
         id, length = message[1:9], int.from_bytes(message[9:_HEAD])
@@ -66,6 +63,6 @@ class Fragments:
         while len(found) < min(length, MOST):
             more = await session.request(self._method, id + len(found).to_bytes(8), within=within)
             if not more:
-                raise ConnectionLostError("only the beginning of a message came")
+                raise ConnectionLostError("received an incomplete fragmented message")
             found += more
         return bytes(found)

@@ -1,4 +1,4 @@
-"""Turns a connection into a session: the TLS handshake, the check of the certificate, Hello and Welcome."""
+"""Turns a connection into a session: TLS handshake, certificate check, Hello and Welcome."""
 
 from __future__ import annotations
 
@@ -31,11 +31,11 @@ logger: Final = logging.getLogger("novacron.network")
 
 
 class Handshakes:
-    """Makes sessions; the caller runs them.
+    """Establishes sessions for the caller to run.
 
     Args:
-      handlers: The methods that peers may call on these sessions.
-      claims: Is told where this node's id is in use as well.
+      handlers: The methods that peers may call.
+      claims: Notified when this node's id turns out to be in use elsewhere.
     """
 
     def __init__(
@@ -53,10 +53,10 @@ class Handshakes:
         self._handlers = handlers
         self._claims = claims
         self.shut_out = ""
-        """Why peers refuse this node (revoked, or authority replaced); emptied by the next session."""
+        """Why peers reject this node (revoked, or retired CA); cleared by the next session."""
 
     async def accept(self, incoming: TlsIncoming) -> PeerSession | None:
-        """A session with the caller; None if the handshake failed, which is counted and logged."""
+        """Perform the handshake on an incoming connection; log a failure and return None."""
         started_at = trio.current_time()
         stream = session = None
         try:
@@ -71,9 +71,12 @@ class Handshakes:
         except NovaCronError as exc:
             reason, said = _reason(exc, session), self.explain(exc)
             HANDSHAKE_FAILURES.inc(Role.ACCEPTOR, reason)
-            # At info: anybody who reaches the port can cause these, and the metric counts them all.
+            # Only info: anyone who reaches the port can cause these, and a metric counts them.
             logger.info(
-                "no session with %s: %s", incoming.peer_address, said, extra={"reason": reason}
+                "handshake with %s failed: %s",
+                incoming.peer_address,
+                said,
+                extra={"reason": reason},
             )
             if isinstance(exc, ViolationError) and exc.error_code is ErrorCode.IN_USE:
                 self._claims.note(incoming.peer_host)
@@ -86,18 +89,18 @@ class Handshakes:
         return session if session is not None and session.peer is not None else None
 
     async def dial(self, host: str, port: int) -> PeerSession:
-        """A session with the node at that address.
+        """Connect to the node at an address and perform the handshake.
 
         Raises:
-          NetworkError, SecurityError: none could be made.
-          SelfDialledError: this node is there.
+          NetworkError, SecurityError: the connection or handshake failed.
+          SelfDialledError: the address is this node's.
         """
         settings, address = self._settings, join_address(host, port)
         started_at = trio.current_time()
         session = None
         try:
             with trio.move_on_after(settings.connect_timeout + settings.handshake_timeout):
-                # Before the handshake: if another is shown by then, the session is made once more.
+                # Read first: if the certificate changes meanwhile, the session is just redialled.
                 own_issuer = self._security.certificates.issuer()
                 stream = await self._dialer.dial(host, port)
                 now = trio.current_time()
@@ -105,8 +108,8 @@ class Handshakes:
                 await session.handshake()
                 return session
             raise SessionTimeoutError(
-                f"no session with {address}",
-                why=f"it took longer than {trio.current_time() - started_at:.0f} s",
+                f"cannot connect to {address}",
+                why=f"timed out after {trio.current_time() - started_at:.0f} s",
                 key="network.connect_timeout",
             )
         except NovaCronError as exc:
@@ -118,7 +121,7 @@ class Handshakes:
             ):
                 if isinstance(exc, RefusedError) and exc.error_code == ErrorCode.SELF:
                     raise SelfDialledError from exc
-                # This node would have known itself, so it was another one, of whatever version.
+                # This node would have recognised itself, so another node has the same id.
                 self._claims.note(address)
                 raise NodeIdInUseError(session.node_id, address) from exc
             if (explained := self.explain(exc)) is not exc:
@@ -129,11 +132,10 @@ class Handshakes:
                 and exc.reason == "refused"
                 and self._security.certificates.succeeded_by(session.issuer)
             ):
-                # The peer has shown the handover from this node's authority to another one.
+                # The peer presented a handover from this node's CA to a new one.
                 error = ReplacedAuthorityError(
-                    f"no session with {address}",
-                    why="the cluster's authority was replaced while this node was away, and certificates "
-                    "of the one it has joined are not valid there any more",
+                    f"cannot connect to {address}",
+                    why="the cluster's CA was replaced while this node was offline, so its certificate is no longer accepted",
                     remedy=self._join_again(),
                 )
                 self.shut_out = f"{error.why}; {error.remedy}"
@@ -153,7 +155,7 @@ class Handshakes:
             )
         except BaseException as exc:
             if isinstance(exc, PeerRejectedError) and exc.told:
-                # It has proven to be the node that this is about; to strangers nothing is said.
+                # Give the reason only to a peer that has proven to be the revoked node.
                 with trio.move_on_after(FLUSH_TIMEOUT), contextlib.suppress(NetworkError):
                     await stream.send_all(encode(Error(ErrorCode.REVOKED, exc.told)))
             await stream.aclose()
@@ -171,19 +173,19 @@ class Handshakes:
         )
 
     def explain(self, error: NovaCronError) -> NovaCronError:
-        """*error*, or what it means where a peer says that this node's certificate was revoked."""
+        """Convert a peer's "revoked" rejection to a RevokedError; return others unchanged."""
         if not isinstance(error, RefusedError) or error.error_code != ErrorCode.REVOKED:
             return error
         revoked = RevokedError(
-            "the other nodes do not serve this one any more",
+            "the cluster has revoked this node",
             why=f"its certificate {error.why}",
-            remedy=f"if it is to come back, {self._join_again()}",
+            remedy=f"to bring this node back, {self._join_again()}",
         )
         self.shut_out = f"{revoked.why}; {revoked.remedy}"
         return revoked
 
     def _join_again(self) -> str:
-        from novacron.security.pki.joined_material import JOIN_AGAIN  # a boot needs none of it
+        from novacron.security.pki.joined_material import JOIN_AGAIN  # keeps it out of the boot
 
         return JOIN_AGAIN.format(node_id=self._local.node_id)
 

@@ -1,9 +1,8 @@
 """Detects two nodes that run under one id, and warns both.
 
-A node that was started again comes back under its id while its former session may still look well,
-after a power cut for one. So the sessions are asked: a process that runs answers a ping. Where two
-answer, one of the nodes runs on a copy of the other's data directory, and nobody but an operator can
-say which was meant by the id.
+A restarted node reconnects while its old session may still look healthy, for example after a power
+cut, so each session is pinged. If two respond, one node runs on a copy of the other's data
+directory, and only an operator can decide which keeps the id.
 """
 
 from __future__ import annotations
@@ -25,18 +24,16 @@ IN_USE: Final = "peers.in_use"
 """Tells a node that its id is in use elsewhere: a map with ``address``."""
 
 ANSWER_WITHIN: Final = 5.0
-"""Seconds for a peer to answer a ping before it is taken for gone."""
 TELL_EVERY: Final = 60.0
-"""Seconds between two looks at a dispute that goes on; both nodes are told each time."""
+"""Both nodes are notified at each check of an ongoing conflict."""
 BELIEVED_FOR: Final = 150.0
-"""Seconds for which a node believes what it was told: two such looks, or two attempts of a seed, and
-some."""
+"""Covers two rechecks, or two seed redials, with a margin."""
 MAX_ADDRESS: Final = 300
 MAX_CLAIMS: Final = 8
 
 
 class Disputes:
-    """Watches the ids that more than one process of a *registry* shows."""
+    """Monitors the node ids that more than one process in *registry* uses."""
 
     def __init__(self, registry: SessionRegistry, nursery: trio.Nursery) -> None:
         self._registry = registry
@@ -44,7 +41,7 @@ class Disputes:
         self._watched: set[str] = set()
 
     def look(self, node_id: str) -> None:
-        """A session with *node_id* has come. Does not wait."""
+        """Start monitoring *node_id* in the background if several processes use it."""
         if node_id not in self._watched and len(self._registry.holders(node_id)) > 1:
             self._watched.add(node_id)
             self._nursery.start_soon(self._watch, node_id)
@@ -63,8 +60,7 @@ class Disputes:
                     registry.disputed.add(node_id)
                     registry.wake()
                     logger.error(
-                        "node id %s is in use at %s: nothing is sent to either. Stop the copy, or run "
-                        "`novacron identity new` there",
+                        "duplicate node id %s at %s; sending nothing to either: stop the copy, or run `novacron identity new` on it",
                         node_id,
                         registry.places(node_id),
                         extra={"peer": node_id},
@@ -80,7 +76,7 @@ class Disputes:
             registry.wake()
             if node_id in registry.disputed:
                 registry.disputed.remove(node_id)
-                logger.info("node id %s is one node's again", node_id, extra={"peer": node_id})
+                logger.info("node id %s is no longer duplicated", node_id, extra={"peer": node_id})
 
 
 async def _drop_if_gone(session: PeerSession) -> None:
@@ -89,7 +85,7 @@ async def _drop_if_gone(session: PeerSession) -> None:
 
 
 async def _all_removed(registry: SessionRegistry, holders: list[PeerSession]) -> None:
-    """Return when the sessions among *holders* that have ended are out of the registry."""
+    """Wait until the ended sessions among *holders* have left the registry."""
     while any(session.outcome is not None and session in registry.all() for session in holders):
         await registry.wait_changed()
 
@@ -99,12 +95,12 @@ async def _tell(session: PeerSession, address: str) -> None:
         body = encode_payload({"address": address[:MAX_ADDRESS]})
         await session.request(IN_USE, body, within=ANSWER_WITHIN)
     except NetworkError as exc:
-        # A node of an earlier version knows no such request. Its operator reads it elsewhere.
-        logger.debug("cannot tell a node that its id is in use: %s", exc)
+        # An older release does not know this request; the conflict is logged here anyway.
+        logger.debug("cannot notify a node of its duplicate id: %s", exc)
 
 
 class Claims:
-    """The addresses at which this node's own id was lately found or reported to be in use as well."""
+    """The other addresses at which this node's own id was recently seen."""
 
     def __init__(self, node_id: str) -> None:
         self._node_id = node_id
@@ -117,11 +113,11 @@ class Claims:
             self._until[address] = trio.current_time() + BELIEVED_FOR
 
     async def hear(self, session: PeerSession, body: bytes) -> bytes:
-        """Handler of :data:`IN_USE`. Raises ViolationError."""
+        """Handle ``peers.in_use``: record where this node's id is also in use."""
         fields = decode_payload(body)
         address = fields.get("address") if isinstance(fields, dict) else None
         if not isinstance(address, str) or not 0 < len(address) <= MAX_ADDRESS:
-            raise ViolationError(ErrorCode.MESSAGE, "the peer does not say where the id is in use")
+            raise ViolationError(ErrorCode.MESSAGE, "the id conflict report has no valid address")
         self.note(address)
         return b""
 
@@ -132,7 +128,4 @@ class Claims:
 
     def sentence(self, *addresses: str) -> str:
         places = " and at ".join(addresses)
-        return (
-            f"node id {self._node_id} is in use at {places} as well, and other nodes send nothing to "
-            "either. Stop the copy; to keep it, run `novacron identity new` there and start it again"
-        )
+        return f"node id {self._node_id} is also in use at {places}, so peers send nothing to either node; stop the copy, or to keep it, run `novacron identity new` there and start it again"

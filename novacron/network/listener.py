@@ -1,8 +1,7 @@
-"""The accept loop: takes connections as long as there is room, and not one more.
+"""The peer listener's accept loop, with total and per-address connection limits.
 
-Past ``max_connections`` it does not accept and refuse, it does not accept: new connections wait in
-the kernel's backlog, cost this process nothing, and get in when one leaves. An attempt of one
-address to hold all the places meets the limit for one address first.
+At ``max_connections`` it stops accepting: new connections wait in the kernel's backlog at no cost
+to this process. The per-address limit keeps one host from taking every slot.
 """
 
 from __future__ import annotations
@@ -22,12 +21,10 @@ from novacron.network.tcp_tls import TlsIncoming, TlsListener
 logger = logging.getLogger("novacron.network")
 
 EXHAUSTED_PAUSE: Final = 0.25
-"""Seconds. Descriptors come back when sessions end; asking in a tight loop would keep the sessions
-from ending."""
+"""Descriptors are freed when sessions end, which a tight retry loop would starve."""
 ABORTED_PAUSE: Final = 0.01
-"""Seconds; keeps an error that is not transient after all from burning a CPU."""
+"""Keeps a persistent error from burning a CPU."""
 REPEAT_LOG: Final = 60.0
-"""Seconds in which the same trouble is logged once."""
 
 Handler = Callable[[TlsIncoming], Awaitable[None]]
 
@@ -35,8 +32,8 @@ Handler = Callable[[TlsIncoming], Awaitable[None]]
 class AcceptLoop:
     """Accepts from *listener* and runs *handle* for each connection, until :meth:`stop`.
 
-    *handle* closes what it is given. An exception from it is logged and ends that connection only:
-    one peer's bytes must not be able to take the listener down.
+    *handle* must close the connection. Its exceptions are logged and end only that connection, so
+    that no peer can take the listener down.
     """
 
     def __init__(
@@ -59,7 +56,7 @@ class AcceptLoop:
 
     @property
     def saturated(self) -> bool:
-        """Whether new connections wait in the kernel."""
+        """Whether the connection limit has been reached."""
         return self.connections >= self._max_connections
 
     def statistics(self) -> dict[str, Any]:
@@ -72,8 +69,10 @@ class AcceptLoop:
         }
 
     async def probe(self, within: float) -> bool:
-        """Whether a connection to the listener is accepted *within* that many seconds. The loop knows it by
-        its address, so it costs no handshake and does not count as a failed one."""
+        """Return whether the listener accepts a test connection *within* that many seconds.
+
+        The loop recognises it by address, so it costs no handshake and is not counted as a failure.
+        """
         host, port = split_address(self.listener.address)
         host, source = dialable(host), ""
         family = socket.AF_INET6 if ":" in host else socket.AF_INET
@@ -92,7 +91,7 @@ class AcceptLoop:
         return accepted.is_set()
 
     def stop(self) -> None:
-        """Stop listening; connections that were accepted go on."""
+        """Stop listening, leaving accepted connections open."""
         self.listener.close()
 
     async def run(
@@ -109,7 +108,7 @@ class AcceptLoop:
                 if self._places.value == 0:
                     PAUSES.inc("max_connections")
                     self._complain(
-                        "no place for another connection; new ones wait until one ends",
+                        "peer connection limit reached; new connections wait until one closes",
                         {"key": "network.max_connections", "limit": self._max_connections},
                     )
                 await self._places.acquire()
@@ -148,7 +147,7 @@ class AcceptLoop:
             REFUSED.inc("per_address")
             incoming.close()
             self._complain(
-                f"refused a connection: {host} has {count} already",
+                f"refused a connection: {host} already has {count} connections",
                 {"key": "network.max_connections_per_peer", "limit": self._max_per_host},
             )
             return False

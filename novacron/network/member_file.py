@@ -1,4 +1,4 @@
-"""The file in which a node keeps the members across restarts, so that it depends on no seed and no quorum."""
+"""Persists the member list, so that a restart depends on neither a seed nor a quorum."""
 
 from __future__ import annotations
 
@@ -18,14 +18,11 @@ logger = logging.getLogger("novacron.network")
 
 FORMAT: Final = 1
 SAVE_INTERVAL_SECONDS: Final = 1.0
-"""At least, between two writes: a cluster that starts has many changes at once."""
+"""The minimum between writes, since a starting cluster has many changes at once."""
 
 
 class MemberFile:
-    """
-    Args:
-      cluster_hashes: Identify this node's cluster. The file of a cluster that it has left is ignored.
-    """
+    """The member list on disk, ignored if its cluster is not among *cluster_hashes*."""
 
     def __init__(
         self, path: Path, members: Members, cluster_hashes: Callable[[], Sequence[str]]
@@ -38,7 +35,7 @@ class MemberFile:
         self._failure = ""
 
     async def load(self) -> None:
-        """A damaged file is ignored: the peers and the shared state have the same members."""
+        """Load the saved members, ignoring a corrupt file, since peers have the same list."""
         if not self._path.exists():
             return
         try:
@@ -48,7 +45,7 @@ class MemberFile:
             since, rows = int(stored["since"]), stored["members"]
             age_seconds = max(0, int(time.time() - stored["saved_at"]))
             if not all(map(is_member_row, rows)) or not 0 <= since <= MAX_SINCE:
-                raise ValueError("a member is invalid")
+                raise ValueError("invalid member entry")
         except (OSError, ValueError, KeyError, TypeError, OverflowError) as exc:
             logger.warning("cannot read the cluster's members from %s: %r", self._path, exc)
             return
@@ -65,13 +62,13 @@ class MemberFile:
             await self._members.wait_changed(version)
 
     async def close(self) -> None:
-        """Save when each member was seen last, which is not worth a write while the node runs."""
+        """Save the members' last-seen times, which are not worth a write while running."""
         if self._members.version:
             self._saved_version = -1
             await self._try_save()
 
     async def _try_save(self) -> None:
-        """A failure is logged, and the next change tries again."""
+        """Save the members, logging a failure; the next change retries."""
         try:
             await self.save()
             self._failure = ""
@@ -81,7 +78,7 @@ class MemberFile:
             self._failure = exc.strerror or ""
 
     async def save(self) -> None:
-        """Return once the members are on disk as they are now. Raises OSError."""
+        """Durably write the current members, if they have changed. Raises OSError."""
         async with self._saving:
             version = self._members.version
             if version == self._saved_version:
