@@ -1,8 +1,8 @@
-"""Cluster membership by gossip: each node tells its peers about itself and the nodes that it knows.
+"""Cluster membership by gossip: each node sends its peers itself and the nodes that it knows.
 
-So a node needs a session with one other to know them all, and dials the rest when it has to send.
-A peer's word about a third node is only a hint where to dial; the node there must show its certificate.
-A node stays a member until it is removed, and a removed one is a member again once it shows up.
+One session is enough to learn of all nodes; the rest are dialled on demand. Gossip about a third
+node is only a hint where to dial, and that node must still present its certificate. A node stays a
+member until it is removed, and rejoins if it reconnects.
 """
 
 from __future__ import annotations
@@ -28,20 +28,18 @@ from novacron.record import Record
 logger = logging.getLogger("novacron.network")
 
 MEMBERS: Final = "peers.members"
-"""The request that exchanges the lists of two nodes: a map with ``members``, the sender first."""
+"""Exchanges member lists (push/pull): a map with ``members``, the sender first."""
 
 GATHER: Final = 0.2
-"""Seconds for which news is gathered: a cluster that starts has much of it at once."""
+"""Batches changes, of which a starting cluster has many at once."""
 TELL_EVERY: Final = 60.0
-"""Seconds between two exchanges where nothing has changed."""
 AT_ONCE: Final = 8
-"""Exchanges under way; each holds a list of everybody."""
+"""Each exchange may hold the full member list."""
 REMINDED: Final = 8
-"""Peers that are told everything again then: in a large cluster each hears it from somebody."""
+"""Random peers that get the full list at each interval."""
 EXPIRED_SECONDS: Final = 7 * 86400 + 1
-"""The age that a removed node is given: releases that do not know the mark forget it by that."""
+"""The age reported for a removed node, so that releases without tombstones expire it."""
 IN_USE_FOR: Final = 2.5 * TELL_EVERY
-"""Seconds for which it is believed that an id is in use twice, unless it is said again."""
 MOST_MEMBERS: Final = 1024
 MAX_TEXT: Final = 300
 MAX_SINCE: Final = (1 << 53) - 1
@@ -51,15 +49,15 @@ ANSWER_WITHIN: Final = 15.0
 class Member(Record):
     node_id: str
     name: str
-    """Its ``system.name``; empty for a node of an earlier version."""
+    """Its ``system.name``; empty for an older release."""
     address: str
-    """``host:port``; empty where it is not known."""
+    """``host:port``; empty if unknown."""
     since: int
-    """When it was started, in seconds since the epoch by its own clock: the later start wins."""
+    """Its incarnation: the Unix time of its start, by its own clock. The later one wins."""
 
 
 class Members:
-    """The nodes that this one knows, itself not among them."""
+    """The other nodes of the cluster, as known by gossip."""
 
     def __init__(self, own: Member, registry: SessionRegistry) -> None:
         self.own = own
@@ -68,22 +66,22 @@ class Members:
         self._known: dict[str, Member] = {}
         self._seen_at: dict[str, float] = {}
         self._removed: dict[str, Member] = {}
-        """Tombstones of removed nodes: gossip about the same or an earlier start is ignored."""
+        """Tombstones: gossip about the same or an earlier incarnation is ignored."""
         self.removed_by_operator: set[str] = set()
-        """Of the removed nodes, those that a person has declared gone. Of the others only a successor is
-        known: their hosts may be cut off, and still run VMs."""
+        """Removed nodes that an operator declared gone. Others were merely replaced, and may still
+        run VMs."""
         self._removals_to_probe: dict[str, tuple[Member, bool]] = {}
-        """Removed nodes with which this one still has a session, which may be dead."""
+        """Removed nodes that still have a session, which may be dead."""
         self._replaced: set[str] = set()
         self.revoked: set[str] = set()
         """Ids whose last certificate was revoked."""
         self.version = 0
-        """Grows with each change of what is known."""
+        """Increases with every change to the member list."""
         self._changed: dict[str, int] = {}
-        """The version that a member last changed with."""
+        """The version at which each member last changed."""
         self._told: dict[PeerSession, int] = {}
-        """The version that a peer knows all of: it is told only what came since, or a thousand nodes
-        would send each other a million rows at each change."""
+        """Peers get only later changes, or a thousand nodes would send a million rows per change.
+        """
         self._asked: set[PeerSession] = set()
         self._turns = trio.CapacityLimiter(AT_ONCE)
 
@@ -105,7 +103,7 @@ class Members:
                 for session in present - self._asked:
                     if self._told.get(session, -1) < version:
                         nursery.start_soon(self._exchange, session)
-                # After the exchange, not before: a new peer is told at once.
+                # Sleep after the exchange, so that a new peer is updated at once.
                 await trio.sleep(GATHER)
                 with trio.move_on_after(TELL_EVERY) as waiting:
                     unchanged = self.version == version and present == set(self._registry)
@@ -121,24 +119,24 @@ class Members:
                         self._change(node_id)
 
     async def hear(self, session: PeerSession, body: bytes) -> bytes:
-        """Handler of :data:`MEMBERS`. Raises ViolationError."""
+        """Handle ``peers.members``: merge the peer's list and return local changes."""
         self._take(session, body)
         return self._news_for(session)
 
     def find(self, name: str) -> list[str]:
-        """Ids of the nodes that people call *name*, this one among them."""
+        """Return the ids of the nodes named *name*, possibly including this one."""
         wanted = name.lower()
         everyone = (self.own, *self.all())
         return [each.node_id for each in everyone if each.name.lower() == wanted]
 
     def check(self, node_id: str) -> None:
-        """Raises NodeIdInUseError: a peer has met two nodes under that id lately."""
+        """Raise NodeIdInUseError if a peer recently saw two nodes with this id."""
         places, until = self._in_use.get(node_id, ("", 0.0))
         if places and trio.current_time() < until:
             raise NodeIdInUseError(node_id, places)
 
     def name_of(self, node_id: str) -> str:
-        """Also of this node and of a removed one; the beginning of the id if no name is known."""
+        """Return the name of any known node, even a removed one, or else its short id."""
         if node_id == self.own.node_id:
             return self.own.name
         member = self._known.get(node_id) or self._removed.get(node_id)
@@ -158,26 +156,25 @@ class Members:
         return self._removed
 
     async def wait_changed(self, version: int) -> None:
-        """Return once :attr:`version` is another."""
+        """Wait until the member list's version differs from *version*."""
         while self.version == version:
             await self._registry.wait_changed()
 
     def supersede(self, since: int) -> None:
-        """Make this node's own entry newer than one of *since*, wherever that is stored."""
+        """Raise this node's incarnation above *since*, to override entries stored elsewhere."""
         if self.own.since <= since:
             self.own = self.own._replace(since=min(since + 1, MAX_SINCE))
             self.version += 1
             self._registry.wake()
 
     def learn(self, member: Member, *, removed: bool, by_operator: bool) -> None:
-        """Take an entry from elsewhere than a peer. A removal applies unless the node is alive."""
+        """Merge a member from the cluster state; a removal applies unless the node is alive."""
         if removed:
             self._tombstone(member, by_operator)
         else:
             self._merge(member)
 
     def _refresh(self) -> None:
-        """Add the nodes that have a session."""
         now = trio.current_time()
         for session in self._registry.everyone():
             if session.outcome is None:
@@ -186,7 +183,7 @@ class Members:
                     self._seen_at[session.node_id] = now
 
     def remove(self, node_id: str) -> bool:
-        """An operator removes that node, and the peers follow. False: there is a session with it."""
+        """Remove a node for an operator; return False if it is still connected."""
         if has_session(self._registry, node_id):
             return False
         if member := self._known.get(node_id) or self._removed.get(node_id):
@@ -194,17 +191,16 @@ class Members:
         return True
 
     async def push(self) -> None:
-        """Send the changes to all peers now, and wait for their answers."""
+        """Send the changes to all peers now, and wait for their responses."""
         async with trio.open_nursery() as nursery:
             for session in self._registry:
                 nursery.start_soon(self._exchange, session)
 
     def _remove_replaced(self) -> None:
-        """Remove the former identity of a reinstalled host. The name alone does not prove that: hosts may
-        share one."""
+        """Remove the old identities of reinstalled hosts; a shared name alone is not enough."""
         connected = {
             member.name.lower(): member
-            # The latest start comes last, and so wins over a session that lingers.
+            # The latest incarnation comes last, and so wins over a lingering session.
             for member in (*sorted(self._known.values(), key=lambda one: one.since), self.own)
             if member.name and (member is self.own or has_session(self._registry, member.node_id))
         }
@@ -216,7 +212,7 @@ class Members:
             if old.node_id in self.revoked or (old.address and old.address == new.address):
                 self._replaced.add(old.node_id)
                 logger.warning(
-                    "%s has the new node id %s: its former id %s is removed from the cluster",
+                    "%s has a new node id %s; removing its old id %s from the cluster",
                     new.name,
                     new.node_id,
                     old.node_id,
@@ -228,7 +224,7 @@ class Members:
             self._tombstone(member, by_operator)
 
     def _tombstone(self, member: Member, by_operator: bool) -> None:
-        """*member* is gone for good, unless it runs or was started since."""
+        """Replace *member* with a tombstone, unless it is alive or has restarted since."""
         node_id = member.node_id
         known, removed = self._known.get(node_id), self._removed.get(node_id)
         if known is not None and known.since > member.since:
@@ -254,7 +250,7 @@ class Members:
         self._change(node_id)
 
     def seen_seconds(self, node_id: str) -> float:
-        """How long ago somebody had a session with it."""
+        """Return the seconds since any node last had a session with *node_id*."""
         return trio.current_time() - self._seen_at[node_id]
 
     async def _exchange(self, session: PeerSession) -> None:
@@ -264,8 +260,8 @@ class Members:
                 news = self._news_for(session)
                 self._take(session, await session.request(MEMBERS, news, within=ANSWER_WITHIN))
         except NetworkError as exc:
-            # The peer stops, or its release has no such request: it is known by its session.
-            logger.debug("node %s sends no list of members: %s", session.node_id, exc)
+            # The peer is stopping or runs an older release; its session still makes it a member.
+            logger.debug("cannot get the member list from node %s: %s", session.node_id, exc)
         except trio.Cancelled:
             self._told.pop(session, None)
             raise
@@ -273,7 +269,7 @@ class Members:
             self._asked.discard(session)
 
     def _news_for(self, session: PeerSession) -> bytes:
-        """This node, and what has changed since *session* was told last."""
+        """Encode this node's entry and the members that changed since the peer's last update."""
         known = self._told.get(session, -1)
         self._told[session] = self.version
         changed = [
@@ -285,7 +281,7 @@ class Members:
         return encode_payload({"members": rows[:MOST_MEMBERS]})
 
     def rows(self) -> list[dict[str, Any]]:
-        """Every other node and tombstone, for :meth:`merge_row`."""
+        """Serialise all other members and tombstones, for :meth:`merge_row`."""
         return [self._row(node_id) for node_id in self._changed]
 
     def _row(self, node_id: str) -> dict[str, Any]:
@@ -311,7 +307,7 @@ class Members:
                 self._in_use[row["node_id"]] = (places[:MAX_TEXT], now + IN_USE_FOR)
 
     def merge_row(self, row: Mapping[str, Any], *, first_hand: bool = False) -> None:
-        """Take a row that passes :func:`is_member_row`; *first_hand*: from the node that it describes."""
+        """Merge a validated member row; *first_hand* means that it came from that member."""
         address = "" if row["address"].startswith(":") else row["address"]
         member = Member(row["node_id"], row["name"], address, row["since"])
         if member.node_id == self.own.node_id:
@@ -325,8 +321,11 @@ class Members:
             self._seen_at[member.node_id] = max(seen_at, self._seen_at[member.node_id])
 
     def _merge(self, member: Member, *, first_hand: bool = False) -> None:
-        """A later start, or the node's own word, replaces the entry. Hearsay about the same start only fills
-        in empty fields: two nodes that reach a third in different ways would correct each other for ever."""
+        """Merge a member entry: a later incarnation or a first-hand report replaces the old one.
+
+        Gossip about the same incarnation only fills in empty fields; otherwise two nodes that reach
+        a third at different addresses would correct each other forever.
+        """
         known = self._known.get(member.node_id)
         if (gone := self._removed.get(member.node_id)) is not None:
             if member.since <= gone.since and not has_session(self._registry, member.node_id):
@@ -362,7 +361,7 @@ class Members:
 
 
 def own_member(node_id: str, name: str, advertised: str, port: int) -> Member:
-    """This node's own entry. On a wildcard address it gives only the port: its peers see the host."""
+    """Build this node's member entry; on a wildcard address it has only the port."""
     return Member(node_id, name[:MAX_TEXT], advertised or f":{port}", int(time.time()))
 
 
@@ -379,11 +378,11 @@ def _reachable(address: str, session: PeerSession) -> str:
 
 
 def _rows(body: bytes) -> list[dict[str, Any]]:
-    """Fields that a later version adds are left out. Raises ViolationError."""
+    """Decode and validate a peer's member list. Raises ViolationError."""
     fields = decode_payload(body)
     rows = fields.get("members") if isinstance(fields, dict) else None
     if not isinstance(rows, list) or len(rows) > MOST_MEMBERS or not all(map(is_member_row, rows)):
-        raise ViolationError(ErrorCode.MESSAGE, "the peer's list of members cannot be read")
+        raise ViolationError(ErrorCode.MESSAGE, "the peer sent an invalid member list")
     return rows
 
 

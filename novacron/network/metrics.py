@@ -1,12 +1,13 @@
-"""The network's metrics. No label names a peer, except the configured seeds, which are few."""
+"""Peer network metrics. No label names a peer, except the few configured seeds."""
 
 from __future__ import annotations
 
 from novacron.observe import Counter, Gauge, Histogram
 
-SESSIONS = Gauge("novacron_network_sessions", "Peer sessions that are open.", ("role",))
+SESSIONS = Gauge("novacron_network_sessions", "Open peer sessions.", ("role",))
 CONNECTIONS = Gauge(
-    "novacron_network_connections", "Accepted connections, those in the handshake included."
+    "novacron_network_connections",
+    "Accepted peer connections, including those still in the handshake.",
 )
 SESSIONS_TOTAL = Counter(
     "novacron_network_sessions_opened_total", "Peer sessions that were opened.", ("role",)
@@ -15,12 +16,18 @@ SESSIONS_ENDED = Counter(
     "novacron_network_sessions_ended_total", "Peer sessions that ended, by reason.", ("reason",)
 )
 BYTES = Counter(
-    "novacron_network_bytes_total", "Bytes of peer sessions, before TLS.", ("direction",)
+    "novacron_network_bytes_total",
+    "Bytes sent and received on peer sessions, before TLS.",
+    ("direction",),
 )
-FRAMES = Counter("novacron_network_frames_total", "Frames of peer sessions.", ("direction", "type"))
+FRAMES = Counter(
+    "novacron_network_frames_total",
+    "Frames sent and received on peer sessions.",
+    ("direction", "type"),
+)
 HANDSHAKE_FAILURES = Counter(
     "novacron_network_handshake_failures_total",
-    "Connections that did not become a session, by reason.",
+    "Failed peer handshakes, by reason.",
     ("role", "reason"),
 )
 REFUSED = Counter(
@@ -35,12 +42,12 @@ PAUSES = Counter(
 )
 ROUND_TRIP = Histogram(
     "novacron_network_round_trip_seconds",
-    "Round trips measured by pings, all peers together.",
+    "Ping round-trip time, across all peers.",
     buckets=(0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0),
 )
 SEED_ROUND_TRIP = Gauge(
     "novacron_network_seed_round_trip_seconds",
-    "Smoothed round trip to a configured seed.",
+    "Smoothed round-trip time to a configured seed.",
     ("seed",),
 )
 SEED_CONNECTED = Gauge(

@@ -1,4 +1,4 @@
-"""Finds out whether a node is alive. A host that loses power closes no session, so a session proves nothing."""
+"""Direct and indirect liveness probes; a session can outlive a host that lost power."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ from novacron.protocol.frames import decode_payload, encode_payload
 logger = logging.getLogger("novacron.network")
 
 PROBE: Final = "peers.probe"
-"""Has a peer ping a third node: a map with ``node_id``, answered by a map with ``alive``."""
+"""An indirect probe: the request has ``node_id``, the response ``alive``."""
 PING_TIMEOUT_SECONDS: Final = 5.0
 ANSWER_TIMEOUT_SECONDS: Final = PING_TIMEOUT_SECONDS + 3.0
 
 
 async def is_alive(registry: SessionRegistry, node_id: str) -> bool:
-    """Whether that node answers a ping. Sessions on which it does not are closed."""
+    """Return whether a node responds to a ping, closing the sessions on which it does not."""
 
     async def ping(session: PeerSession) -> None:
         if not await session.lives(PING_TIMEOUT_SECONDS):
@@ -35,21 +35,21 @@ async def is_alive(registry: SessionRegistry, node_id: str) -> bool:
 
 
 def has_session(registry: SessionRegistry, node_id: str) -> bool:
-    """A session that has ended stays in the registry for a moment, and does not count."""
+    """Return whether the node has a session that has not ended."""
     return any(session.outcome is None for session in registry.holders(node_id))
 
 
 async def answer_probe(registry: SessionRegistry, session: PeerSession, body: bytes) -> bytes:
-    """Handler of :data:`PROBE`. Raises ViolationError."""
+    """Handle ``peers.probe``: ping a third node for the peer. Raises ViolationError."""
     fields = decode_payload(body)
     node_id = fields.get("node_id") if isinstance(fields, dict) else None
     if not isinstance(node_id, str):
-        raise ViolationError(ErrorCode.MESSAGE, "the peer does not say which node to probe")
+        raise ViolationError(ErrorCode.MESSAGE, "the probe request has no node id")
     return encode_payload({"alive": await is_alive(registry, node_id)})
 
 
 async def witnesses(registry: SessionRegistry, own_id: str, node_id: str) -> list[str]:
-    """Ids of the nodes, among this one and its peers, whose ping *node_id* answers."""
+    """Return the ids of the nodes, among this one and its peers, that can ping *node_id*."""
     found = []
 
     async def ask(session: PeerSession) -> None:
@@ -59,8 +59,8 @@ async def witnesses(registry: SessionRegistry, own_id: str, node_id: str) -> lis
                 await session.request(PROBE, body, within=ANSWER_TIMEOUT_SECONDS)
             )
         except NetworkError as exc:
-            # It is down as well, or its release has no such request.
-            logger.debug("node %s does not probe node %s: %s", session.node_id, node_id, exc)
+            # The peer is down too, or runs an older release.
+            logger.debug("node %s cannot probe node %s: %s", session.node_id, node_id, exc)
             return
         if isinstance(answer, dict) and answer.get("alive") is True:
             found.append(session.node_id)

@@ -1,13 +1,12 @@
-"""The sessions of this node, at most one with each other node.
+"""This node's sessions, at most one per peer.
 
-Two nodes that name each other as seeds dial at the same time. Both must keep the same one of the
-two connections without talking about it: the one dialled by the node with the smaller id. When
-both were dialled by the same node the newer stays, because a node does not dial again while its
-own session is well.
+Two nodes that list each other as seeds dial simultaneously. Without negotiating, both keep the
+connection dialled by the smaller node id. If one node dialled both, the newer is kept, because a
+node does not redial while its session is healthy.
 
-A copy of a node's data directory makes a second node of the same id. Each start of a node has a boot
-id, by which the two are told apart: their sessions are kept side by side, and as long as both live
-neither is "the" session of that id. :mod:`novacron.network.id_conflicts` finds out whether they do.
+A copied data directory yields a second node with the same id. The two are distinguished by boot id:
+both sessions are kept, and neither is used while both are alive.
+:mod:`novacron.network.id_conflicts` checks whether they are.
 """
 
 from __future__ import annotations
@@ -24,18 +23,18 @@ from novacron.protocol.states import State
 
 
 def keeps_newer(old_initiator: str, new_initiator: str) -> bool:
-    """Whether the newer of two sessions with one process stays."""
+    """Return whether to keep the newer of two sessions with the same process."""
     return new_initiator <= old_initiator
 
 
 class SessionRegistry:
-    """Counts every session that runs; finds the one to keep by node."""
+    """Tracks all running sessions and selects one per node."""
 
     def __init__(self) -> None:
         self._by_node: dict[str, dict[str, PeerSession]] = {}
         """By node id and boot id."""
         self.disputed: set[str] = set()
-        """Ids under which several nodes are known to run. Call :meth:`wake` after a change."""
+        """Ids that several nodes are known to use. Call :meth:`wake` after a change."""
         self._all: set[PeerSession] = set()
         self._changed = trio.lowlevel.ParkingLot()
 
@@ -47,37 +46,33 @@ class SessionRegistry:
         return iter([session for session in found if session is not None])
 
     def all(self) -> list[PeerSession]:
-        """Every session, also duplicates that are about to end."""
+        """Return all sessions, including duplicates that are closing."""
         return list(self._all)
 
     def find(self, node_id: str) -> PeerSession | None:
-        """The session with that node; none while several run under its id, or may."""
+        """Return the session with a node, or None if several processes may use its id."""
         holders = self.holders(node_id)
         return holders[0] if len(holders) == 1 else None
 
     def holders(self, node_id: str) -> list[PeerSession]:
-        """A session with each process that runs under that id, as far as is known."""
+        """Return one session for each process known to use *node_id*."""
         sessions = list(self._by_node.get(node_id, {}).values())
         going_on = [each for each in sessions if each.machine.state is State.OPEN]
         return going_on or sessions[-1:]
 
     def everyone(self) -> list[PeerSession]:
-        """The holders of every id."""
+        """Return one session per peer process, including those with duplicate ids."""
         return [session for node_id in self._by_node for session in self.holders(node_id)]
 
     async def check(self, node_id: str) -> None:
-        """Return once at most one process is known to run under *node_id*.
-
-        Raises:
-          NodeIdInUseError: two nodes run under that id.
-        """
+        """Wait until at most one process uses *node_id*, or raise NodeIdInUseError."""
         while len(self.holders(node_id)) > 1:
             if node_id in self.disputed:
                 raise NodeIdInUseError(node_id, self.places(node_id))
             await self._changed.park()
 
     def places(self, node_id: str) -> str:
-        """The addresses of the nodes that run under that id, for a message."""
+        """Format the addresses of the nodes that use *node_id*, for a message."""
         return " and at ".join(session.reached_at for session in self.holders(node_id))
 
     def wake(self) -> None:
@@ -85,14 +80,14 @@ class SessionRegistry:
         self._changed.unpark_all()
 
     def add(self, session: PeerSession) -> None:
-        """Take *session*, which is established; the one too many is told Goodbye."""
+        """Register an established session, closing one of the two if it is a duplicate."""
         self._all.add(session)
         SESSIONS_TOTAL.inc(session.role)
         SESSIONS.add(1, session.role)
         processes = self._by_node.setdefault(session.node_id, {})
         old = processes.get(session.boot_id)
         if old is not None:
-            duplicate = "the two nodes have another session"
+            duplicate = "duplicate session between the two nodes"
             if not keeps_newer(old.initiator_id, session.initiator_id):
                 session.leave(GoodbyeReason.DUPLICATE, duplicate)
                 return
@@ -101,7 +96,7 @@ class SessionRegistry:
         self._changed.unpark_all()
 
     def remove(self, session: PeerSession) -> None:
-        """*session* ended. Harmless when repeated."""
+        """Unregister a session that has ended. Idempotent."""
         if session in self._all:
             self._all.discard(session)
             SESSIONS.add(-1, session.role)
@@ -113,7 +108,7 @@ class SessionRegistry:
         self._changed.unpark_all()
 
     async def wait_changed(self) -> None:
-        """Return when a session came or went."""
+        """Wait until a session opens or closes, or :meth:`wake` is called."""
         await self._changed.park()
 
     async def wait_empty(self) -> None:

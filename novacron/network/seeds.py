@@ -1,4 +1,4 @@
-"""Sessions to the configured seeds: dial, hold, dial again."""
+"""Maintains sessions with the configured seeds, redialling with back-off."""
 
 from __future__ import annotations
 
@@ -22,8 +22,7 @@ logger = logging.getLogger("novacron.network")
 SEED_RETRY: Final = RetryPolicy(
     delay=1.0, factor=2.0, max_delay=60.0, jitter=0.25, reset_after=60.0
 )
-"""A quarter of jitter, so that a cluster that lost its switch does not come back in step; at most
-a minute, so that it comes back at all before somebody looks."""
+"""Jitter spreads out the reconnects after a switch failure; the cap keeps recovery prompt."""
 
 Dial = Callable[[str, int], Awaitable[PeerSession]]
 """Connects to a host and port, and does both handshakes."""
@@ -43,9 +42,10 @@ class SelfDialledError(Exception):
 
 
 class Seed:
-    """Keeps a session to one configured address, whichever side dialled it.
+    """Maintains a session with one configured address, whichever side dialled it.
 
-    *dial* has another task serve the session: a node that stops ends its dialling before its sessions.
+    *dial* has another task serve the session: a node that stops ends its dialling before its
+    sessions.
     """
 
     def __init__(
@@ -80,7 +80,7 @@ class Seed:
         )
 
     async def run(self) -> None:
-        """Until cancelled, or the seed turns out to be this node."""
+        """Keep redialling the seed until cancelled, or until it turns out to be this node."""
         while True:
             await self._wait_while_connected()
             self.state = SeedState.CONNECTING
@@ -91,7 +91,7 @@ class Seed:
             except SelfDialledError:
                 self.state = SeedState.SELF
                 # No warning: all nodes may share one list of seeds.
-                logger.info("the seed %s is this node itself, and is skipped", self.name)
+                logger.info("skipping seed %s, which is this node", self.name)
                 return
             except NovaCronError as exc:
                 self._failed(exc)
@@ -101,9 +101,9 @@ class Seed:
                 self._connected(session)
                 await session.ended.wait()
                 if session.node_id in self._registry.disputed:
-                    # The other one of that id is not the node at this address.
+                    # The other node with that id is not the one at this address.
                     self.node_id = None
-                # A session refused as a duplicate ends at once, the other one goes on.
+                # A duplicate session ends at once, while the other one continues.
             await self._wait_while_connected()
             await self._sleep()
 
@@ -115,9 +115,11 @@ class Seed:
 
     def _failed(self, exc: NovaCronError) -> None:
         text = str(exc)
-        # The same failure every minute is one line in the log, not one a minute.
+        # Warn only once about a repeating failure.
         level = logging.DEBUG if text == self.last_error else logging.WARNING
-        logger.log(level, "no session with seed %s: %s", self.name, text, extra={"seed": self.name})
+        logger.log(
+            level, "cannot connect to seed %s: %s", self.name, text, extra={"seed": self.name}
+        )
         self.last_error = text
 
     async def _wait_while_connected(self) -> None:

@@ -1,9 +1,8 @@
-"""A session with a peer: the protocol's state machine on a stream.
+"""A peer session: the protocol state machine running on a stream.
 
-One task reads, another writes and keeps the time.
-Everything the machine says goes through one bounded queue. Room in it is waited for *before* the
-machine is asked, never between its answer and the queue: a wait there could be cancelled, and the
-machine would remember as sent what never was.
+One task reads; another writes and runs the timers. All output goes through one bounded queue. Wait
+for space in it *before* calling the state machine, never between that call and queueing: a
+cancellation there would leave a frame recorded as sent that never was.
 """
 
 from __future__ import annotations
@@ -43,32 +42,30 @@ from novacron.record import Record
 logger = logging.getLogger("novacron.network")
 
 QUEUE_FRAMES: Final = 64
-"""Frames that wait for the writer. With the peer's limit of requests in flight this bounds what a
-peer that does not read can make us keep."""
+"""With the in-flight request limit, this bounds the memory that a stalled peer can pin."""
 BATCH_BYTES: Final = 65536
-"""Frames up to this size together are written at once."""
+"""Small frames are coalesced into writes of up to this size."""
 FLUSH_TIMEOUT: Final = 1.0
-"""Seconds for the last words of a session."""
+"""For a session's final frames."""
 
 TRIPS_KEPT: Final = 32
-"""Single round trips kept for the sampler of paths; a burst of pings is 10."""
+"""Retained for the path sampler; a burst is 10 pings."""
 
 STATUS_OK: Final = 0
 STATUS_UNKNOWN_METHOD: Final = 1
 STATUS_FAILED: Final = 2
 STATUS_INTERNAL: Final = 3
 STATUS_DENIED: Final = 4
-"""No rule allows it to a node; asking again is of no use."""
+"""Denied by the access rules; a retry will not help."""
 
 _FRAME_NAMES: Final = {kind.type: kind.__name__.lower() for kind in messages.MESSAGES}
 
 RequestHandler = Callable[["PeerSession", bytes], Awaitable[bytes]]
-"""Does what a peer asks. A NovaCronError becomes the answer's message; anything else is logged and
-answered without details."""
+"""Handles a peer request. A NovaCronError's message is returned; other errors are only logged."""
 
 
 class Trip(Record):
-    """A ping that was answered."""
+    """The round-trip time of one ping."""
 
     seconds: float
     info: TcpInfo | None
@@ -76,7 +73,7 @@ class Trip(Record):
 
 
 class _Reply:
-    """A request that waits for its answer."""
+    """A request awaiting its response."""
 
     __slots__ = ("done", "response")
 
@@ -86,14 +83,14 @@ class _Reply:
 
 
 class PeerSession:
-    """A session on *stream*. Call :meth:`handshake`, then :meth:`run`; the latter closes the
-    stream, :meth:`close` does where it never came to that.
+    """A session with one peer over a TLS stream.
+
+    Call :meth:`handshake`, then :meth:`run`, which closes the stream; otherwise call :meth:`close`.
 
     Args:
-      certified_id: the node the peer's certificate was issued for; *serial* and *issuer* are that one's.
-      handlers: what peers may ask for, by method; may change while the session runs.
-      started_at: on Trio's clock, when the connection was made; the time for the handshake
-        counts from there.
+      certified_id: The node id in the peer's certificate, which *serial* and *issuer* describe.
+      handlers: The methods that the peer may call; may change while the session runs.
+      started_at: Trio time at which the connection opened and the handshake timeout starts.
     """
 
     def __init__(
@@ -115,16 +112,16 @@ class PeerSession:
         self.serial = serial
         """Serial number of the peer's certificate, hexadecimal."""
         self.issuer = issuer
-        """Hash of the key that has issued it."""
+        """Hash of the CA key that issued the peer's certificate."""
         self.own_issuer = own_issuer
-        """The same of the certificate that this node has shown."""
+        """Hash of the CA key that issued the certificate this node presented."""
         self.machine = SessionMachine(role, local, certified_id=certified_id, now=started_at)
         self.opened_at = started_at
         self.seed_name: str | None = None
-        """The configured seed at the other end, if it is one: its round trip has a metric."""
+        """The configured seed that the peer is, if any; labels the round-trip metric."""
         self.peer: Established | None = None
         self.outcome: Closed | Failed | None = None
-        """How it ended; None while it goes on."""
+        """How the session ended; None while it is open."""
         self.goodbye: Goodbye | None = None
         self.ended = trio.Event()
         self._trips: deque[Trip] = deque(maxlen=TRIPS_KEPT)
@@ -142,11 +139,11 @@ class PeerSession:
 
     @property
     def initiator_id(self) -> str:
-        """The node that dialled."""
+        """The id of the node that dialled."""
         return self._local.node_id if self.role is Role.INITIATOR else self.node_id
 
     def describe(self) -> dict[str, Any]:
-        """The session as the API and ``novacron peers`` show it."""
+        """Describe the session for the API and ``novacron peers``."""
         link = self.statistics()
         peer = self.peer
         return {
@@ -171,12 +168,12 @@ class PeerSession:
 
     @property
     def reached_at(self) -> str:
-        """Where the other end is: as it was dialled, as it says, or where it came from."""
+        """The peer's address: as dialled, else as advertised, else the connection's source."""
         said = self.peer.address if self.peer is not None else ""
         return self.stream.peer_address if self.role is Role.INITIATOR or not said else said
 
     async def lives(self, within: float) -> bool:
-        """Whether the peer answers a ping within that many seconds, and is no process of the past."""
+        """Ping the peer and return whether it responds *within* that many seconds."""
         answered = self.machine.link.samples
         self.hasten_pings(1, 0.0)
         with trio.move_on_after(within):
@@ -191,30 +188,27 @@ class PeerSession:
 
     @property
     def same_host(self) -> bool:
-        """Whether the peer is on this machine, as far as addresses tell."""
+        """Whether the peer is on this host, judging by the addresses."""
         return self.stream.same_host
 
     def trips_since(self, samples: int) -> list[Trip]:
-        """The single round trips after the first *samples* of this session, as far as they are kept:
-        the newest :data:`TRIPS_KEPT`. How many there were is in :meth:`statistics`."""
+        """Return the retained round-trip samples that follow the first *samples*."""
         count = min(self.machine.link.samples - samples, len(self._trips))
         return list(self._trips)[-count:] if count > 0 else []
 
     def hasten_pings(self, count: int, interval: float) -> None:
-        """Measure the round trip *count* times soon, *interval* seconds apart, and no more often
-        than the protocol allows; does not wait. The pings are as any other, so that nothing is owed
-        where the session ends meanwhile."""
+        """Schedule *count* pings at a shorter interval, within the protocol's rate limit."""
         self.machine.hasten_pings(count, interval, trio.current_time())
         self._wake.set()
 
-    # The life of a session -----------------------------------------------------------------
+    # Lifecycle ----------- -----------------------------------------------------------------
 
     async def handshake(self) -> Established:
-        """Exchange Hello and Welcome, within the machine's deadline.
+        """Exchange Hello and Welcome within the handshake timeout.
 
         Raises:
-          NetworkError: no session came of it; :attr:`outcome` says why. The peer was told, where
-            the protocol allows; the stream is still to be closed.
+          NetworkError: it failed, as :attr:`outcome` records. The caller must still close the
+            stream.
         """
         machine = self.machine
         try:
@@ -238,42 +232,39 @@ class PeerSession:
         raise self.outcome.error
 
     async def run(self) -> Closed | Failed:
-        """Serve until the session ends; returns how it did. Closes the stream."""
+        """Serve the session until it ends, close the stream and return the outcome."""
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._write)
                 with trio.CancelScope() as self._reading:
                     await self._read(nursery)
-                # The writer still says the last words; the handlers have nobody to answer.
+                # Let the writer flush the final frames, then cancel the handlers.
                 await self._flushed.wait()
                 nursery.cancel_scope.cancel()
         finally:
-            await self.close()  # where this is cancelled, it closes at once instead of lingering
+            await self.close()  # if cancelled, closes at once instead of lingering
         assert self.outcome is not None
         return self.outcome
 
     async def close(self) -> None:
-        """Release the stream; harmless when repeated."""
+        """Abort the session and close the stream. Idempotent."""
         self.abort()
         self.ended.set()
         await self.stream.aclose()
 
     def abort(self) -> None:
         """End the session without waiting for the peer; :meth:`run` returns soon."""
-        self._end(Failed("closed", ConnectionLostError("the session was closed here")))
+        self._end(Failed("closed", ConnectionLostError("this node closed the session")))
 
     def expel(self, error: NovaCronError, told: str = "") -> None:
-        """End the session at once: the peer is not trusted any more, or not by that certificate.
-
-        *told*: that its certificate was revoked, for the peer's operator.
-        """
+        """End the session with an untrusted peer at once, sending any revocation *notice*."""
         if told and self.outcome is None and self.machine.state not in ENDED:
             self._queue(self.machine.send(Error(ErrorCode.REVOKED, told)))
-        lost = ConnectionLostError("the session was ended here", why=str(error))
+        lost = ConnectionLostError("this node terminated the session", why=str(error))
         self._end(Failed("revoked", lost))
 
     def leave(self, reason: GoodbyeReason, message: str) -> None:
-        """Say Goodbye; the session ends when what is in flight is answered. Does not wait."""
+        """Send Goodbye without waiting; the session ends once in-flight requests complete."""
         if self.machine.state is State.OPEN:
             self._queue(self.machine.send(Goodbye(reason, message)))
             self._take(self.machine.settle())
@@ -282,16 +273,16 @@ class PeerSession:
     # Requests ------------------------------------------------------------------------------
 
     async def request(self, method: str, body: bytes, *, within: float) -> bytes:
-        """Ask the peer to do *method*; returns its answer.
+        """Call *method* on the peer and return the response body.
 
         Args:
-          within: seconds for all of it, waiting for a free place included.
+          within: Total timeout in seconds, including the wait for a request slot.
 
         Raises:
-          RequestFailedError: the peer could not do it.
-          SessionTimeoutError: no answer in time.
-          ConnectionLostError: the session ended, or takes no requests any more.
-          MisuseError: *body* is larger than what the peer takes.
+          RequestFailedError: the peer returned an error.
+          SessionTimeoutError: the request timed out.
+          ConnectionLostError: the session has ended or is closing.
+          MisuseError: *body* exceeds the peer's frame limit.
         """
         with spans.part(method, "client") as span:
             understood = self.peer and self.peer.features & FEATURE_TRACES
@@ -318,14 +309,14 @@ class PeerSession:
             return response.body
         if reply.done.is_set():
             raise self._no_more_requests()
-        raise SessionTimeoutError(f"the peer did not answer {method} within {within:g} s")
+        raise SessionTimeoutError(f"peer request {method} timed out after {within:g} s")
 
     async def _wait_request_slot(self) -> None:
         while True:
             if self.machine.state is not State.OPEN:
                 raise self._no_more_requests()
             if self.machine.peer is not None and not self.machine.takes_requests:
-                raise MisuseError("cannot send a request", why="the peer does not take any")
+                raise MisuseError("cannot send a request", why="the peer does not accept requests")
             if not self.machine.may_request:
                 await self._slots.park()
             elif len(self._outgoing) >= QUEUE_FRAMES:
@@ -335,8 +326,10 @@ class PeerSession:
 
     def _no_more_requests(self) -> NetworkError:
         if isinstance(self.outcome, Failed):
-            return ConnectionLostError("the session ended", why=str(self.outcome.error))
-        return ConnectionLostError("the session ended", why="one side said Goodbye")
+            return ConnectionLostError("the peer session ended", why=str(self.outcome.error))
+        return ConnectionLostError(
+            "the peer session ended", why="one of the nodes closed it normally"
+        )
 
     async def _answer(self, request: Request) -> None:
         method, parent = messages.split_span(request.method)
@@ -353,7 +346,7 @@ class PeerSession:
             await self._respond(request.id, STATUS_FAILED, exc.what)
         except Exception:
             logger.exception(
-                "a peer's request failed", extra={"peer": self.node_id, "method": method}
+                "a peer request handler failed", extra={"peer": self.node_id, "method": method}
             )
             await self._respond(request.id, STATUS_INTERNAL, "internal error")
         else:
@@ -367,9 +360,11 @@ class PeerSession:
         try:
             data = machine.send(Response(id, status, message[:128], body))
         except MisuseError:
-            # The only thing a handler can get wrong here is the size of its answer.
-            logger.warning("an answer was too large", extra={"peer": self.node_id})
-            data = machine.send(Response(id, STATUS_INTERNAL, "the answer is too large", b""))
+            # The only thing a handler can get wrong here is the size of its response.
+            logger.warning(
+                "a response to a peer exceeded the frame limit", extra={"peer": self.node_id}
+            )
+            data = machine.send(Response(id, STATUS_INTERNAL, "the response is too large", b""))
         self._queue(data)
         self._take(machine.settle())
 
@@ -384,7 +379,7 @@ class PeerSession:
     async def _read(self, nursery: trio.Nursery) -> None:
         try:
             while True:
-                while self._requests:  # the machine's limit of requests in flight bounds it
+                while self._requests:  # bounded by the in-flight request limit
                     nursery.start_soon(self._answer, self._requests.popleft())
                 await self._wait_room()
                 if self.outcome is not None:
@@ -394,7 +389,7 @@ class PeerSession:
             self._end(Failed("lost", exc))
 
     async def _write(self) -> None:
-        """Ends when the session did and its last words are out."""
+        """Write queued frames and run the timers until the session has ended and is flushed."""
         machine = self.machine
         try:
             while self.outcome is None:
@@ -415,8 +410,7 @@ class PeerSession:
             self._flushed.set()
 
     async def _flush(self) -> None:
-        """Raises SessionTimeoutError when the peer does not read; the stream then ends in the
-        middle of a frame, and nothing can follow."""
+        """Write all queued frames; on SessionTimeoutError the stream is left mid-frame."""
         outgoing = self._outgoing
         timeout = self._local.idle_timeout
         while outgoing:
@@ -430,7 +424,7 @@ class PeerSession:
                 await self.stream.send_all(batch[0] if len(batch) == 1 else b"".join(batch))
             if scope.cancelled_caught:
                 raise SessionTimeoutError(
-                    f"the peer did not read for {timeout:g} s", key="network.idle_timeout"
+                    f"writing to the peer timed out after {timeout:g} s", key="network.idle_timeout"
                 )
             BYTES.inc("sent", by=size)
 

@@ -1,10 +1,9 @@
 """TCP with mutual TLS 1.3.
 
-``https_compatible`` is on: Trio then neither sends nor awaits TLS's own closing message. The
-protocol has its Goodbye for that, which also says why, and a session that ends without one counts
-as lost; a second farewell below it would only add a wait on the peer to every close.
+``https_compatible`` is on, so Trio neither sends nor awaits TLS close_notify. The protocol's
+Goodbye already marks a clean close, and a second one would only add a wait to every close.
 
-Nothing here has a deadline of its own: the caller has one around every wait.
+Nothing here sets a deadline; the caller wraps every wait in one.
 """
 
 from __future__ import annotations
@@ -31,27 +30,26 @@ from novacron.network.errors import (
 from novacron.protocol.events import ConnectionLostError
 
 _CHUNK: Final = 16384
-"""Bytes a read takes at most: one TLS record."""
+"""One TLS record."""
 _LINGER: Final = 1.0
-"""Seconds that a close waits for the other end to have read what we said."""
+"""How long a close waits for the peer to read the remaining data."""
 _LINGER_BYTES: Final = 262144
-"""Bytes that are read and thrown away meanwhile."""
+"""The most input that is discarded while lingering."""
 
 _DER: Final = 2
 """What Python calls ``_ssl.ENCODING_DER``: X509_FILETYPE_ASN1 of OpenSSL."""
 
 Contexts = Callable[[], ssl.SSLContext]
-"""Asked for each connection, so that a renewed certificate is used at once."""
+"""Called for each connection, so that a renewed certificate is used at once."""
 
 _EXHAUSTED = frozenset((errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM))
 _CLOSED = frozenset((errno.EBADF, errno.EINVAL, errno.ENOTSOCK))
 
 
 class _Tap:
-    """Stands in for the context where Trio wraps its buffers, and keeps hold of the outgoing one.
+    """An SSL context wrapper that keeps a reference to Trio's outgoing TLS buffer.
 
-    Trio drops what OpenSSL left there when a handshake fails, which is the very alert that tells
-    the peer why.
+    When a handshake fails Trio drops that buffer, which holds the alert telling the peer why.
     """
 
     def __init__(self, context: ssl.SSLContext) -> None:
@@ -70,7 +68,7 @@ class _Tap:
         return self._outgoing.read() if self._outgoing is not None else b""
 
     def presented(self) -> tuple[bytes, ...]:
-        """The certificates that the peer sent after its own; DER."""
+        """Return the certificates (DER) that the peer sent after its own."""
         # Python 3.13 has this under a public name.
         inner: Any = self._tls if hasattr(self._tls, "get_unverified_chain") else None
         inner = inner or getattr(self._tls, "_sslobj", None)
@@ -109,7 +107,6 @@ class TlsStream:
             return None
 
     async def send_all(self, data: bytes) -> None:
-        """Raises ConnectionLostError."""
         try:
             await self._stream.send_all(data)
         except (trio.BrokenResourceError, trio.ClosedResourceError) as exc:
@@ -117,16 +114,18 @@ class TlsStream:
         self._acknowledge_at_once()
 
     def _acknowledge_at_once(self) -> None:
-        """Answering makes the kernel hold the next acknowledgement back for the next answer, and the
-        peer's kernel then measures this node's event loop along with the way: 2.2 ms in place of
-        0.035 ms on loopback, beside a loop that takes 2 ms."""
-        with contextlib.suppress(OSError):  # the connection may be gone; who reads next is told
+        """Disable delayed ACKs, which the kernel re-enables after each send.
+
+        Otherwise the peer's RTT includes this node's event loop: 2.2 ms instead of 0.035 ms on
+        loopback, with a 2 ms loop.
+        """
+        with contextlib.suppress(OSError):  # the next read reports a closed connection
             self._stream.transport_stream.socket.setsockopt(
                 socket.IPPROTO_TCP, socket.TCP_QUICKACK, 1
             )
 
     async def receive_some(self) -> bytes:
-        """Empty at the end. Raises ConnectionLostError, or TlsError if the peer refuses this node."""
+        """Receive bytes, or none at EOF. Raises ConnectionLostError or TlsError."""
         try:
             return bytes(await self._stream.receive_some(_CHUNK))
         except trio.ClosedResourceError as exc:
@@ -137,7 +136,7 @@ class TlsStream:
             raise _lost(exc) from exc
 
     async def aclose(self) -> None:
-        """Close within a second, so that sent data still arrives. Harmless when repeated."""
+        """Close the stream, lingering up to a second so that sent data arrives. Idempotent."""
         if self._closed:
             return
         self._closed = True
@@ -149,8 +148,7 @@ class TlsStream:
 
 
 def _on_one_host(connection: trio.socket.SocketType) -> bool:
-    """A connection to an address of this machine has that address at both ends, whichever of them
-    it is; 127.0.0.0/8 is the exception."""
+    """Return whether both ends have the same IP address, or both are loopback."""
     try:
         near, far = connection.getsockname()[0], connection.getpeername()[0]
     except OSError:
@@ -159,8 +157,10 @@ def _on_one_host(connection: trio.socket.SocketType) -> bool:
 
 
 async def _linger(transport: trio.SocketStream) -> None:
-    """A socket closed with unread input resets the connection, and a reset overtakes our last
-    words. So: end our direction, read out the other, then close."""
+    """Half-close and drain the socket, since closing with unread input sends a reset.
+
+    The reset could make the peer discard the last data sent.
+    """
     with (
         trio.move_on_after(_LINGER),
         contextlib.suppress(
@@ -179,7 +179,7 @@ async def _linger(transport: trio.SocketStream) -> None:
 async def _handshake(
     transport: trio.SocketStream, contexts: Contexts, peer_address: str, *, server: bool
 ) -> TlsStream:
-    """Closes *transport* unless it returns."""
+    """Perform the TLS handshake on *transport*, closing it on failure."""
     try:
         tap = _Tap(contexts())
         stream: trio.SSLStream[trio.SocketStream] = trio.SSLStream(
@@ -203,8 +203,8 @@ async def _handshake(
             raise _tls_error(exc.__cause__) from exc
         certificate = stream.getpeercert(True)
         if certificate is None:
-            # Only with a context that does not ask for one; never let that be the way in.
-            raise TlsError("no_certificate", "the peer showed no certificate")
+            # Possible only if the context does not require one; never admit such a peer.
+            raise TlsError("no_certificate", "the peer presented no certificate")
         return TlsStream(stream, peer_address, certificate, tap.presented())
     except BaseException:
         transport.socket.close()
@@ -223,7 +223,7 @@ class TlsIncoming:
         self.peer_address = join_address(address[0], address[1])
 
     async def handshake(self) -> TlsStream:
-        """Authenticate both ends. Raises TlsError or ConnectionLostError, and closes the connection then."""
+        """Perform the mutual TLS handshake; on failure, close the connection and raise."""
         transport = trio.SocketStream(self._socket)
         return await _handshake(transport, self._contexts, self.peer_address, server=True)
 
@@ -240,7 +240,8 @@ class TlsListener:
         self.address = listening.address
 
     async def accept(self) -> TlsIncoming:
-        """Raises AcceptExhaustedError, AcceptAbortedError, trio.ClosedResourceError."""
+        """Accept a connection. Raises AcceptExhaustedError, AcceptAbortedError or, once closed,
+        trio.ClosedResourceError."""
         try:
             connection, address = await self._listening.accept()
         except OSError as exc:
@@ -254,7 +255,9 @@ class TlsListener:
                 ) from exc
             if exc.errno in _CLOSED:
                 raise trio.ClosedResourceError from exc
-            raise AcceptAbortedError("a connection was lost", why=exc.strerror or "") from exc
+            raise AcceptAbortedError(
+                "a connection was aborted before it was accepted", why=exc.strerror or ""
+            ) from exc
         return TlsIncoming(connection, address, self._contexts)
 
     def close(self) -> None:
@@ -264,8 +267,7 @@ class TlsListener:
 async def open_tls_listener(
     host: str, port: int, contexts: Contexts, *, again: int = 0
 ) -> TlsListener:
-    """Bind and listen; the caller closes what it gets. Raises as
-    :func:`~novacron.environment.ports.open_listening`; the keys are in ``network``."""
+    """Open the peer listener; raises as :func:`~novacron.environment.ports.open_listening`."""
     asked = Listener("network", host, port)
     return TlsListener(await open_listening(asked, again=again, both=True), contexts)
 
@@ -287,7 +289,7 @@ class TlsDialer:
 
 
 def _connect_reason(exc: BaseException) -> str:
-    # With several addresses Trio raises one OSError from a group with one for each.
+    # With several addresses, Trio raises one OSError caused by a group with one error each.
     cause = exc.__cause__
     if isinstance(cause, BaseExceptionGroup) and cause.exceptions:
         exc = cause.exceptions[0]
@@ -298,12 +300,12 @@ def _connect_reason(exc: BaseException) -> str:
 
 def _lost(exc: BaseException) -> ConnectionLostError:
     cause = exc.__cause__
-    why = cause.strerror if isinstance(cause, OSError) and cause.strerror else "the peer closed it"
+    why = cause.strerror if isinstance(cause, OSError) and cause.strerror else "closed by the peer"
     return ConnectionLostError("the connection was lost", why=why)
 
 
 _REASONS: Final = {
-    "PEER_DID_NOT_RETURN_A_CERTIFICATE": ("no_certificate", "the peer showed no certificate"),
+    "PEER_DID_NOT_RETURN_A_CERTIFICATE": ("no_certificate", "the peer presented no certificate"),
     "UNSUPPORTED_PROTOCOL": ("tls_version", "the peer does not speak TLS 1.3"),
     "TLSV1_ALERT_PROTOCOL_VERSION": ("tls_version", "the peer does not speak TLS 1.3"),
     "NO_PROTOCOLS_AVAILABLE": ("tls_version", "the peer does not speak TLS 1.3"),
@@ -313,10 +315,7 @@ _REASONS: Final = {
     "PACKET_LENGTH_TOO_LONG": ("not_tls", "the peer does not speak TLS"),
     "RECORD_LAYER_FAILURE": ("not_tls", "the peer does not speak TLS"),
 }
-_TRUST_REMEDY: Final = (
-    "check that both nodes trust the same certificate authority (security.ca_certificate), "
-    "that their certificates are valid now, and both clocks"
-)
+_TRUST_REMEDY: Final = "check that both nodes trust the same CA (security.ca_certificate), that their certificates are valid, and that their clocks are correct"
 
 
 def _tls_error(exc: ssl.SSLError) -> TlsError:
@@ -325,20 +324,20 @@ def _tls_error(exc: ssl.SSLError) -> TlsError:
         expired = exc.verify_code == 10  # X509_V_ERR_CERT_HAS_EXPIRED
         return TlsError(
             "expired" if expired else "untrusted",
-            "the peer's certificate is not accepted",
+            "cannot verify the peer's certificate",
             why=exc.verify_message,
             remedy=_TRUST_REMEDY,
         )
     if name in _REASONS:
         reason, why = _REASONS[name]
-        return TlsError(reason, "no TLS session with the peer", why=why)
+        return TlsError(reason, "TLS handshake with the peer failed", why=why)
     if "ALERT" in name and any(
         word in name for word in ("CERTIFICATE", "UNKNOWN_CA", "ACCESS_DENIED")
     ):
         return TlsError(
             "refused",
-            "the peer does not accept this node's certificate",
+            "the peer rejected this node's certificate",
             why=name.lower().replace("_", " "),
             remedy=_TRUST_REMEDY,
         )
-    return TlsError("tls", "no TLS session with the peer", why=name.lower().replace("_", " "))
+    return TlsError("tls", "TLS handshake with the peer failed", why=name.lower().replace("_", " "))

@@ -9,21 +9,20 @@ from novacron.errors import LocalProtocolError, NetworkError, RemoteProtocolErro
 
 PROTOCOL_MINIMUM = 1
 PROTOCOL_MAXIMUM = 1
-"""Versions of the messages this code speaks. The layout of the frame header has its own number
-(:data:`novacron.protocol.frames.FRAMING_VERSION`), because a Hello must be readable by every
-version there will ever be."""
+"""The frame header has its own ``FRAMING_VERSION``, since every version must be able to read a
+Hello."""
 
 FEATURE_REQUESTS = 1 << 0
 """Request and Response may be sent."""
 FEATURE_TRACES = 1 << 1
-"""The method of a Request may be followed by the span that asks."""
+"""A Request's method may be followed by the caller's trace span."""
 
 FEATURE_NAMES: dict[int, str] = {0: "requests", 1: "traces"}
-"""Bit number to name, of every feature this code knows."""
+"""Feature names by bit number."""
 
 
 def feature_list(bits: int) -> str:
-    """Name the features in *bits*; one that this code does not know is named by its bit number."""
+    """Format the feature *bits* as names, using the bit number for unknown ones."""
     names = [
         FEATURE_NAMES.get(bit, f"bit {bit}") for bit in range(bits.bit_length()) if bits >> bit & 1
     ]
@@ -31,12 +30,12 @@ def feature_list(bits: int) -> str:
 
 
 class ErrorCode(enum.IntEnum):
-    """Why a session is ended at once; the ``code`` of an Error message."""
+    """Why a session is aborted; the ``code`` of an Error message."""
 
     FRAMING = 1
     """Bad magic, header checksum, framing version, flags or an unknown frame type."""
     LIMIT = 2
-    """A frame, a value or a number of requests is over what the receiver announced."""
+    """A frame, a value or the number of requests exceeds the receiver's limit."""
     ENCODING = 3
     """The payload is not the strict msgpack this protocol uses."""
     MESSAGE = 4
@@ -44,7 +43,7 @@ class ErrorCode(enum.IntEnum):
     STATE = 5
     """The message is not allowed in the session's state."""
     VERSION = 6
-    """The two version ranges do not meet."""
+    """The two version ranges do not overlap."""
     FEATURE = 7
     """A feature one side requires is not offered by the other."""
     IDENTITY = 8
@@ -52,26 +51,26 @@ class ErrorCode(enum.IntEnum):
     SELF = 9
     """Both ends are the same node."""
     TIMEOUT = 10
-    """A deadline of the protocol passed."""
+    """A protocol deadline passed."""
     IN_USE = 11
-    """Both ends have one node id and are not the same process: one of them is a copy."""
+    """Both ends have the same node id but are different processes: one is a copy."""
     REVOKED = 12
-    """The certificate of the node that is told this was revoked."""
+    """The recipient's certificate was revoked."""
 
 
 class GoodbyeReason(enum.IntEnum):
-    """Why a session is ended in order; the ``reason`` of a Goodbye message."""
+    """Why a session is closed gracefully; the ``reason`` of a Goodbye message."""
 
     STOPPING = 1
-    """The node stops."""
+    """The node is stopping."""
     DUPLICATE = 2
-    """The two nodes hold another session, which stays."""
+    """The two nodes have another session, which is kept."""
     UNNEEDED = 3
-    """The session is of no more use to the sender."""
+    """The sender no longer needs the session."""
 
 
 class ViolationError(NetworkError, RemoteProtocolError):
-    """The peer said something the protocol forbids. Drop it."""
+    """The peer violated the protocol and must be disconnected."""
 
     code: ClassVar[str] = "network.protocol_violation"
 
@@ -83,6 +82,6 @@ class ViolationError(NetworkError, RemoteProtocolError):
 
 
 class MisuseError(NetworkError, LocalProtocolError):
-    """The caller wanted to say something the protocol forbids. Nothing was sent."""
+    """The caller tried to send something that the protocol forbids. Nothing was sent."""
 
     code: ClassVar[str] = "network.protocol_misuse"

@@ -16,7 +16,7 @@ class Transmit(Record):
 
 
 class Established(Record):
-    """The handshake is done. The limits are the peer's: what we may send."""
+    """The handshake is complete. The limits are the peer's, and apply to what we send."""
 
     version: int
     features: int
@@ -34,15 +34,17 @@ class Measured(Record):
 
 
 class Closed(Record):
-    """Both said Goodbye and nothing is open. Close the connection."""
+    """Both sides sent Goodbye and no request is open. Close the connection."""
 
     def __bool__(self) -> bool:
         return True  # a record without fields is an empty tuple
 
 
 class Failed(Record):
-    """The session is over. ``reason`` is one short word for metrics; ``refused`` says that the
-    peer ended it. Write what came before this event, then close the connection."""
+    """The session failed: write any earlier output, then close the connection.
+
+    ``reason`` is a short label for metrics; ``refused`` means that the peer ended the session.
+    """
 
     reason: str
     error: NetworkError
@@ -60,14 +62,14 @@ class RefusedError(NetworkError, RemoteProtocolError):
     def __init__(self, error_code: int, message: str) -> None:
         super().__init__(
             "the peer ended the session",
-            why=message or f"it gave error code {error_code}",
-            remedy="see the log of the other node",
+            why=message or f"error code {error_code}",
+            remedy="check the peer's log",
         )
         self.error_code = error_code
 
 
 class SessionTimeoutError(NetworkError, TransientError):
-    """The peer did not do in time what the protocol asks for."""
+    """The peer missed a protocol deadline."""
 
     code: ClassVar[str] = "network.timeout"
 
