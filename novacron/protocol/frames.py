@@ -4,9 +4,9 @@ The header is 16 bytes, big-endian::
 
     magic 4 | framing version 1 | type 1 | flags 2 | payload length 4 | CRC-32 of the 12 before 4
 
-TLS already protects the bytes. The checksum is there for what TLS cannot see, a peer that lost
-count of its own stream: it stops at the first header that is not one, instead of waiting for the
-gigabytes that a payload byte taken for a length would announce.
+TLS already protects the bytes. The checksum catches a peer that has lost frame synchronisation: the
+decoder stops at the first bad header instead of waiting for the gigabytes that a misread length
+would announce.
 """
 
 from __future__ import annotations
@@ -33,10 +33,10 @@ MAX_ITEMS: Final = 4096
 """Values in one payload. A one-byte empty map becomes 64 bytes of Python: without this bound a
 payload costs up to 64 times its size."""
 MAX_TEXT_BYTES: Final = 65536
-"""One string. Bytes are bounded by the frame alone, because they are copied and not interpreted."""
+"""Per string. Byte strings are only copied, so the frame limit is enough for them."""
 
 ABSOLUTE_MAX_PAYLOAD: Final = 64 * 1024 * 1024
-"""No announced limit can be above this."""
+"""The upper bound for any announced limit."""
 
 
 class Frame(Record):
@@ -47,26 +47,21 @@ class Frame(Record):
 
 
 def encode_frame(type: int, payload: bytes, *, max_payload: int = ABSOLUTE_MAX_PAYLOAD) -> bytes:
-    """Put a header before *payload*.
-
-    Raises:
-      MisuseError: the payload is larger than *max_payload* bytes.
-    """
+    """Prepend a frame header; raise MisuseError if *payload* exceeds *max_payload* bytes."""
     if len(payload) > max_payload:
         raise MisuseError(
             "cannot send a frame",
-            why=f"its payload is {len(payload)} bytes and the peer takes {max_payload}",
+            why=f"the payload is {len(payload)} bytes; the peer's limit is {max_payload}",
         )
     fields = _FIELDS.pack(MAGIC, FRAMING_VERSION, type, 0, len(payload))
     return b"".join((fields, _CHECKSUM.pack(crc32(fields)), payload))
 
 
 class FrameDecoder:
-    """Cuts a byte stream into frames; keeps at most one incomplete frame and the last read.
+    """Splits a byte stream into frames, buffering at most one partial frame and the last read.
 
-    ``max_payload`` (bytes) may be changed between frames: a session takes little before it knows
-    its peer. A header is judged as soon as its 16 bytes are there, so that nothing of a frame
-    over the limit is ever kept.
+    ``max_payload`` (bytes) may change between frames; it is small until the handshake completes. A
+    header is checked as soon as it arrives, so an oversized frame is never buffered.
     """
 
     __slots__ = ("_buffer", "max_payload")
@@ -77,22 +72,19 @@ class FrameDecoder:
 
     @property
     def buffered(self) -> int:
-        """Bytes held back."""
         return len(self._buffer)
 
     def feed(self, data: bytes | bytearray | memoryview) -> None:
         self._buffer += data
 
     def next_frame(self) -> Frame | None:
-        """The next complete frame, or None until more bytes were fed.
+        """Return the next complete frame, or None if more bytes are needed.
 
-        Raises:
-          ViolationError: the bytes are no frame, or one over the limit. The decoder is then of no
-            more use.
+        Raises ViolationError for a malformed or oversized frame; the decoder is then unusable.
         """
         buffer = self._buffer
         if len(buffer) < HEADER_BYTES:
-            # A wrong first byte is told at once: a peer of another protocol may wait for us.
+            # Reject a wrong first byte at once: a peer speaking another protocol may wait for us.
             if buffer and not MAGIC.startswith(bytes(buffer[: len(MAGIC)])):
                 raise _not_a_frame()
             return None
@@ -101,19 +93,19 @@ class FrameDecoder:
             raise _not_a_frame()
         (checksum,) = _CHECKSUM.unpack_from(buffer, _FIELDS.size)
         if checksum != crc32(memoryview(buffer)[: _FIELDS.size]):
-            raise ViolationError(ErrorCode.FRAMING, "a frame header fails its checksum")
+            raise ViolationError(ErrorCode.FRAMING, "frame header checksum mismatch")
         if version != FRAMING_VERSION:
             raise ViolationError(
                 ErrorCode.FRAMING,
-                f"a frame has framing version {version}",
-                why=f"this node reads version {FRAMING_VERSION}",
+                f"unsupported framing version {version}",
+                why=f"this node supports version {FRAMING_VERSION}",
             )
         if flags:
             raise ViolationError(ErrorCode.FRAMING, f"a frame has unknown flags {flags:#06x}")
         if length > self.max_payload:
             raise ViolationError(
                 ErrorCode.LIMIT,
-                f"a frame announces {length} bytes",
+                f"a frame of {length} bytes is too large",
                 why=f"the limit is {self.max_payload}",
             )
         end = HEADER_BYTES + length
@@ -127,8 +119,8 @@ class FrameDecoder:
 def _not_a_frame() -> ViolationError:
     return ViolationError(
         ErrorCode.FRAMING,
-        "the peer does not speak this protocol",
-        why=f"a frame starts with {MAGIC!r}",
+        "the peer does not speak the NovaCron peer protocol",
+        why=f"a frame must start with {MAGIC!r}",
         remedy="check that the address is the peer port of a NovaCron node (network.port)",
     )
 
@@ -137,10 +129,9 @@ def _not_a_frame() -> ViolationError:
 
 
 def encode_payload(value: Any) -> bytes:
-    """Pack *value* (None, bool, int, float, str, bytes, list, dict with str keys).
+    """Encode *value* as msgpack; raise MisuseError if it is unsupported or over the limits.
 
-    Raises:
-      MisuseError: something in it cannot be packed, or would be refused by the other side.
+    Supports None, bool, int, float, str, bytes, lists and dicts with string keys.
     """
     try:
         payload: bytes = msgpack.packb(value, use_bin_type=True)
@@ -151,14 +142,10 @@ def encode_payload(value: Any) -> bytes:
 
 
 def decode_payload(payload: bytes) -> Any:
-    """Unpack one strict msgpack value.
+    """Decode exactly one strict msgpack value, or raise ViolationError.
 
-    Strict: exactly one value, nothing after it; no extension types; map keys are strings and
-    differ; strings are UTF-8; depth, number of values and string sizes are bounded, and checked
-    on the bytes before anything is built from them.
-
-    Raises:
-      ViolationError: it is not that.
+    Strict means no trailing bytes, no extension types, unique string keys and valid UTF-8. Depth,
+    value count and string sizes are checked before any object is built.
     """
     _check_limits(payload)
     try:
@@ -186,7 +173,7 @@ def _reason(exc: Exception) -> str:
 def _distinct(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     result = dict(pairs)
     if len(result) != len(pairs):
-        raise ValueError("a map has the same key twice")
+        raise ValueError("a map has a duplicate key")
     return result
 
 
@@ -207,15 +194,15 @@ _SHAPES[0xE0:0x100] = [(0, 0, _SCALAR)] * 32
 
 
 def _check_limits(payload: bytes) -> None:
-    """Walk the encoding once without building anything, and hold it to the limits.
+    """Check a msgpack payload against the size and depth limits without decoding it.
 
-    msgpack's own limits hold for each container alone, not for all of a payload together, and it
-    nests to 1,024; so the walk is done here. A string or byte string costs one step however long.
+    msgpack's own limits apply per container rather than per payload, and allow a depth of 1,024. A
+    string of any length costs one step.
     """
     position = 0
     items = 0
     end = len(payload)
-    # Values still to come in each open container; for a map, keys stand at even counts.
+    # Values still to come in each open container; in a map, keys are at even counts.
     remaining: list[int] = [1]
     is_map: list[bool] = [False]
     while remaining:
@@ -257,8 +244,8 @@ def _check_limits(payload: bytes) -> None:
         if position > end:
             raise _cut_short()
     if position != end:
-        raise ViolationError(ErrorCode.ENCODING, "bytes follow the value of a payload")
+        raise ViolationError(ErrorCode.ENCODING, "a payload has trailing bytes")
 
 
 def _cut_short() -> ViolationError:
-    return ViolationError(ErrorCode.ENCODING, "a payload ends inside a value")
+    return ViolationError(ErrorCode.ENCODING, "a payload is truncated")

@@ -1,8 +1,7 @@
 """Round-trip time, jitter and loss of a session, measured by its pings.
 
-Loss here is pings that stay unanswered past the retransmission time-out. Under TCP the kernel
-repairs lost packets, so this is what a program sees of them (stalls), not what the wire does; the
-packet figures come from TCP_INFO where a transport reads it.
+Loss here means pings unanswered past the retransmission timeout. TCP retransmits lost packets, so
+this measures stalls rather than packet loss, which comes from TCP_INFO.
 """
 
 from __future__ import annotations
@@ -13,18 +12,17 @@ from typing import Final
 from novacron.record import Record
 
 CLOCK_GRANULARITY: Final = 0.001
-"""Seconds; G of RFC 6298."""
+"""G in RFC 6298."""
 MIN_TIMEOUT: Final = 1.0
-"""Seconds; RFC 6298 (2.4)."""
+"""RFC 6298 (2.4)."""
 MAX_TIMEOUT: Final = 60.0
-"""Seconds; RFC 6298 (2.5)."""
+"""RFC 6298 (2.5)."""
 LOSS_WINDOW: Final = 128
-"""Pings that are looked back on: about ten minutes at the default interval, and the resolution of
-the loss figure."""
+"""About ten minutes at the default interval; sets the resolution of the loss figure."""
 
 
 class RoundTrip:
-    """Smoothed round trip and its time-out, RFC 6298. All in seconds; None before a sample."""
+    """Smoothed round-trip time and timeout per RFC 6298, in seconds; None before a sample."""
 
     def __init__(self) -> None:
         self.minimum: float | None = None
@@ -46,8 +44,7 @@ class RoundTrip:
 
 
 class Jitter:
-    """Interarrival jitter as RFC 3550, section 6.4.1 smooths it (gain 1/16), of round trips
-    instead of one-way transits, so that the two clocks need not agree. Seconds."""
+    """Jitter in seconds per RFC 3550, 6.4.1, using round trips so that clocks need not agree."""
 
     def __init__(self) -> None:
         self.value: float | None = None
@@ -62,7 +59,7 @@ class Jitter:
 
 
 class LinkStatistics(Record):
-    """A snapshot. Seconds, None where nothing was measured; ``loss`` from 0 to 1."""
+    """A snapshot of link measurements: seconds, ``loss`` from 0 to 1, None if unmeasured."""
 
     samples: int
     round_trip: float | None
@@ -93,8 +90,7 @@ class Link:
         self._window.append(_Sent(sequence, now))
 
     def pong_received(self, sequence: int, now: float) -> float | None:
-        """The round trip in seconds; None if no such ping is open (never sent, answered already,
-        or too long ago)."""
+        """Record a pong and return the round trip in seconds, or None if no ping matches."""
         window = self._window
         if not window:
             return None
@@ -110,13 +106,11 @@ class Link:
         return seconds
 
     def clock_seen(self, sent_ns: int, remote_ns: int, received_ns: int) -> None:
-        """Wall clocks of ping, answer and its arrival: the remote one was read, at best guess,
-        half-way (RFC 5905's offset with one remote reading)."""
+        """Estimate the peer's clock offset, assuming it read its clock half-way (RFC 5905)."""
         self._clock_offset = (remote_ns - (sent_ns + received_ns) / 2) / 1e9
 
     def loss(self, now: float) -> float | None:
-        """Unanswered among the pings of the window that can be judged: answered, or older than
-        the time-out."""
+        """Return the fraction of recent pings that timed out, ignoring those still pending."""
         judged = lost = 0
         for sent in self._window:
             if sent.answered:

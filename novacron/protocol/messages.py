@@ -1,8 +1,7 @@
-"""The messages of the peer protocol, typed, and their form on the wire.
+"""The typed messages of the peer protocol and their wire format.
 
-Each is one msgpack map with the field names below as keys. Every field is always present. Hello
-and Welcome are read before both sides agreed on a version, so unknown keys in them are ignored;
-in every other message they are violations.
+Each is one msgpack map keyed by field name, with every field present. Unknown keys are ignored in
+Hello and Welcome, which precede version negotiation, and are violations elsewhere.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ from novacron.record import Record
 MAX_METHOD_BYTES = 64
 
 Check = Callable[[Any], str]
-"""Says what is wrong with a value, or nothing."""
+"""Returns what is wrong with a value, or an empty string."""
 
 
 def _unsigned(bits: int, minimum: int = 0) -> Check:
@@ -60,7 +59,7 @@ def _node_id(value: Any) -> str:
         parts = value.split("-")
         if [len(part) for part in parts] == [8, 4, 4, 4, 12] and _HEX.issuperset("".join(parts)):
             return ""
-    return "must be a UUID in lower case"
+    return "must be a lower-case UUID"
 
 
 # The types of fields, each with the check that both sender and receiver apply.
@@ -81,7 +80,7 @@ Binary = Annotated[bytes, _binary]
 
 
 class Message(Record):
-    """Anything that travels in a frame. Each field is annotated with one of the types above."""
+    """Base class of protocol messages; each field is annotated with one of the types above."""
 
     type: ClassVar[int]
     checks: ClassVar[tuple[Check, ...]]
@@ -98,12 +97,11 @@ class Message(Record):
 class Hello(Message):
     """The first message of a session: the initiator's identity, versions, features and limits.
 
-    ``minimum_version``/``maximum_version``: protocol versions spoken. ``node_id``: must be the one
-    of the certificate. ``boot_id``: differs each time the node starts. ``address``: ``host:port``
-    where the node can be dialled, or empty. ``required``/``optional``: feature bits without which
-    the session is refused / that would be used. ``max_frame_bytes``: largest payload the sender
-    takes. ``max_in_flight``: requests it takes before it answered one. ``clock_ns``: wall clock,
-    nanoseconds since the epoch.
+    ``minimum_version``/``maximum_version``: supported protocol versions. ``node_id``: must match
+    the certificate. ``boot_id``: changes each time the node starts. ``address``: ``host:port`` to
+    dial the node at, or empty. ``required``/``optional``: feature bits. ``max_frame_bytes``:
+    largest payload that the sender accepts. ``max_in_flight``: most concurrent requests that it
+    accepts. ``clock_ns``: wall clock, in nanoseconds since the epoch.
     """
 
     minimum_version: Version
@@ -121,8 +119,7 @@ class Hello(Message):
 
 
 class Welcome(Message):
-    """The acceptor's answer: what was agreed on. ``version`` and ``features`` hold from here on;
-    the rest is as in :class:`Hello`."""
+    """The acceptor's reply to :class:`Hello`, with the negotiated version and features."""
 
     version: Version
     features: U64
@@ -145,8 +142,7 @@ class Ping(Message):
 
 
 class Pong(Message):
-    """Answers the Ping of the same ``sequence``; ``ping_clock_ns`` is the Ping's, ``clock_ns`` the
-    answering side's own."""
+    """The reply to a Ping, echoing its ``sequence`` and, as ``ping_clock_ns``, its clock."""
 
     sequence: U32
     ping_clock_ns: U63
@@ -155,8 +151,10 @@ class Pong(Message):
 
 
 class Goodbye(Message):
-    """The sender makes no more requests. It still answers, and still takes answers. ``reason`` is
-    a :class:`~novacron.protocol.codes.GoodbyeReason`; an unknown one is no violation."""
+    """Announces that the sender makes no more requests; responses still flow both ways.
+
+    ``reason`` is a :class:`~novacron.protocol.codes.GoodbyeReason`; unknown values are allowed.
+    """
 
     reason: U16
     message: Text256
@@ -164,8 +162,10 @@ class Goodbye(Message):
 
 
 class Error(Message):
-    """The session is over; the sender closes the connection. ``code`` is an
-    :class:`~novacron.protocol.codes.ErrorCode`; an unknown one is no violation."""
+    """Aborts the session; the sender then closes the connection.
+
+    ``code`` is an :class:`~novacron.protocol.codes.ErrorCode`; unknown values are allowed.
+    """
 
     code: U16
     message: Text512
@@ -173,8 +173,7 @@ class Error(Message):
 
 
 class Request(Message):
-    """Asks the other side to do ``method``. ``id`` is unused among the sender's open requests;
-    ``body`` is the method's own affair."""
+    """Calls ``method`` with an opaque ``body``; ``id`` is unique among open requests."""
 
     id: U32
     method: Method
@@ -183,13 +182,13 @@ class Request(Message):
 
 
 def with_span(method: str, span: bytes) -> str:
-    """A Request's ``method`` under the feature ``traces``; without the *span* where that has no room."""
+    """Append a trace *span* to a request's method name, if it fits."""
     joined = f"{method} {binascii.b2a_base64(span, newline=False).decode()}"
     return joined if len(joined) <= MAX_METHOD_BYTES else method
 
 
 def split_span(field: str) -> tuple[str, bytes]:
-    """The reverse of :func:`with_span`. A span that cannot be read is none."""
+    """Split a request's method field into name and trace span, dropping an invalid span."""
     method, _, span = field.partition(" ")
     try:
         return method, binascii.a2b_base64(span)
@@ -198,8 +197,7 @@ def split_span(field: str) -> tuple[str, bytes]:
 
 
 class Response(Message):
-    """Answers the request ``id``. ``status`` 0 is success and ``body`` the result; otherwise
-    ``message`` says what failed."""
+    """The reply to request ``id``: ``body`` if ``status`` is 0, otherwise an error ``message``."""
 
     id: U32
     status: U16
@@ -213,11 +211,7 @@ _BY_TYPE: dict[int, type[Message]] = {message.type: message for message in MESSA
 
 
 def encode(message: Message, *, max_payload: int = ABSOLUTE_MAX_PAYLOAD) -> bytes:
-    """The frame that carries *message*.
-
-    Raises:
-      MisuseError: a field is out of its range, or the frame over *max_payload* bytes.
-    """
+    """Encode *message* as a frame; raise MisuseError if it is invalid or too large."""
     kind = type(message)
     fields = {}
     for name, check, value in zip(kind._fields, kind.checks, message, strict=True):
@@ -228,11 +222,7 @@ def encode(message: Message, *, max_payload: int = ABSOLUTE_MAX_PAYLOAD) -> byte
 
 
 def decode(frame: Frame) -> Message:
-    """The message that *frame* carries.
-
-    Raises:
-      ViolationError: its type is unknown, or its payload is not that type's.
-    """
+    """Decode the message in *frame*; raise ViolationError if it is invalid."""
     kind = _BY_TYPE.get(frame.type)
     if kind is None:
         raise ViolationError(ErrorCode.FRAMING, f"a frame has unknown type {frame.type}")
@@ -242,7 +232,7 @@ def decode(frame: Frame) -> Message:
     values = []
     for name, check in zip(kind._fields, kind.checks, strict=True):
         if name not in fields:
-            raise ViolationError(ErrorCode.MESSAGE, f"{kind.__name__} lacks {name}")
+            raise ViolationError(ErrorCode.MESSAGE, f"{kind.__name__} is missing the field {name}")
         value = fields[name]
         fault = check(value)
         if fault:

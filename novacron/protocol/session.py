@@ -1,11 +1,10 @@
 """One peer session as a state machine: bytes and times in, bytes and events out.
 
-The tables say which message may be sent and received in which state; everything else here is what
-tables cannot say: limits, identities, deadlines. Times are seconds of one monotonic clock that the
-caller owns.
+The tables in :mod:`.states` define which messages each state allows; this module adds limits,
+identities and deadlines. Times are seconds on the caller's monotonic clock.
 
-The machine never raises on what the peer sent: garbage becomes a :class:`Failed` event in its place
-among the others, so that the same bytes give the same events however they were cut.
+Bad input never raises: it becomes a :class:`Failed` event in sequence, so the same bytes yield the
+same events however they are chunked.
 """
 
 from __future__ import annotations
@@ -54,14 +53,12 @@ from novacron.protocol.states import ENDED, HANDSHAKE, RECEIVE, SEND, SETTLED, R
 from novacron.record import Record
 
 HANDSHAKE_MAX_PAYLOAD: Final = 4096
-"""Bytes. A Hello with every field at its longest is under 800."""
+"""The largest possible Hello is under 800 bytes."""
 MIN_PING_INTERVAL: Final = 0.05
-"""Seconds; pings are sent no faster whatever is configured."""
 MAX_EXTRA_PINGS: Final = 20
-"""That one call may ask for: a second's worth at :data:`MIN_PING_INTERVAL`."""
+"""One second's worth at the minimum interval."""
 MAX_PINGS_PER_SECOND: Final = 100
-"""Five times what :data:`MIN_PING_INTERVAL` allows: answering costs us more than asking costs the
-peer, so a flood is a violation."""
+"""Five times the permitted rate. A flood is a violation, since replying costs more than pinging."""
 
 
 class LocalParty(Record):
@@ -82,15 +79,13 @@ class LocalParty(Record):
 
 
 class SessionMachine:
-    """One end of a session.
+    """The protocol state machine for one end of a session.
 
     Args:
-      role: INITIATOR sends Hello (:meth:`start`), ACCEPTOR waits for it.
-      local: what to say of this node.
-      certified_id: the node id that the peer's certificate was issued for; None only where the
-        transport has no certificates (tests).
-      now: seconds; the handshake's deadline counts from here.
-      wall_clock_ns: read for the ``clock_ns`` fields.
+      role: INITIATOR sends Hello (:meth:`start`); ACCEPTOR waits for it.
+      certified_id: The node id in the peer's certificate; None only in tests without TLS.
+      now: When the handshake timeout starts.
+      wall_clock_ns: The source of the ``clock_ns`` fields.
     """
 
     def __init__(
@@ -129,30 +124,26 @@ class SessionMachine:
     # Sending ----------------------------------------------------------------------------------
 
     def start(self) -> bytes:
-        """The Hello of the initiator.
-
-        Raises:
-          MisuseError: this is the acceptor, or it was sent already.
-        """
+        """Return the initiator's Hello; raise MisuseError on an acceptor or a second call."""
         return self.send(Hello._read(self._introduction()))
 
     def _introduction(self) -> dict[str, object]:
-        """The fields of Hello and Welcome that describe this node."""
+        """Return the fields of Hello and Welcome that describe this node."""
         return self.local._asdict() | {"clock_ns": self._wall_clock_ns()}
 
     def next_request_id(self) -> int:
-        """An id that no open request has."""
+        """Return a request id that is not in use."""
         while self._next_request in self.asked:
             self._next_request = (self._next_request + 1) & 0xFFFFFFFF
         return self._next_request
 
     @property
     def takes_requests(self) -> bool:
-        """Whether both sides agreed on requests."""
+        """Whether both sides negotiated the request feature."""
         return self.peer is not None and bool(self.peer.features & FEATURE_REQUESTS)
 
     def silent_for(self, now: float) -> float:
-        """Seconds since the peer sent anything; more than two ping intervals are no good sign."""
+        """Return the seconds since the peer last sent a frame."""
         return now - self._last_frame
 
     @property
@@ -166,11 +157,9 @@ class SessionMachine:
         )
 
     def send(self, message: Message) -> bytes:
-        """The bytes of *message*; the machine counts it as sent.
+        """Encode *message* and record it as sent.
 
-        Raises:
-          MisuseError: not allowed in this state, over the peer's limits, or badly filled in.
-            Nothing changed.
+        Raises MisuseError, changing nothing, if it is invalid, over a limit or not allowed now.
         """
         kind = type(message)
         successor = SEND[self.state].get(kind)
@@ -182,11 +171,10 @@ class SessionMachine:
             if not self.may_request or message.id in self.asked:
                 raise MisuseError(
                     "cannot send a request",
-                    why="requests were not agreed on, the peer's limit of open ones is reached, "
-                    "or the id is taken",
+                    why="requests were not negotiated, the peer's in-flight limit is reached, or the id is in use",
                 )
         elif isinstance(message, Response) and message.id not in self.owed:
-            raise MisuseError("cannot send a response", why=f"no request {message.id} is open")
+            raise MisuseError("cannot send a response", why=f"request {message.id} is not pending")
         limit = HANDSHAKE_MAX_PAYLOAD if self.peer is None else self.peer.max_frame_bytes
         data = encode(message, max_payload=limit)
         if isinstance(message, Request):
@@ -198,7 +186,7 @@ class SessionMachine:
         return data
 
     def settle(self) -> list[Event]:
-        """Call after :meth:`send`: says when that was the last thing to do."""
+        """Close the session if both sides sent Goodbye and no request is open; call after send."""
         successor = SETTLED.get(self.state)
         if successor is None or self.asked or self.owed:
             return []
@@ -208,10 +196,9 @@ class SessionMachine:
     # Receiving --------------------------------------------------------------------------------
 
     def receive(self, data: bytes, now: float) -> list[Event]:
-        """Take bytes from the connection. After the end of the session they are ignored.
+        """Process received bytes and return the resulting events.
 
-        Returns:
-          Events in order; a :class:`Closed` or :class:`Failed` is the last there will be.
+        :class:`Closed` or :class:`Failed` is the final event; later bytes are ignored.
         """
         events: list[Event] = []
         if self.state in ENDED:
@@ -230,12 +217,12 @@ class SessionMachine:
         return events
 
     def receive_eof(self) -> list[Event]:
-        """The connection ended."""
+        """Process the end of the connection and return the resulting events."""
         if self.state in ENDED:
             return []
         where = "inside a frame" if self._decoder.buffered else f"in state {self.state}"
         self.state = State.FAILED
-        why = f"it ended {where}, without a Goodbye"
+        why = f"the peer disconnected {where}, without a Goodbye"
         return [Failed("lost", ConnectionLostError("the connection was lost", why=why))]
 
     def _accept(self, message: Message, now: float, events: list[Event]) -> None:
@@ -257,7 +244,8 @@ class SessionMachine:
         elif isinstance(message, Response):
             if message.id not in self.asked:
                 raise ViolationError(
-                    ErrorCode.STATE, f"the peer answered request {message.id}, which is not open"
+                    ErrorCode.STATE,
+                    f"the peer responded to request {message.id}, which is not pending",
                 )
             self.asked.discard(message.id)
             events.append(message)
@@ -275,7 +263,7 @@ class SessionMachine:
 
     def _count_ping(self, now: float) -> None:
         if now - self._ping_window >= 1.0:
-            # What was sent while the line was cut comes all at once, and is no flood.
+            # Pings delayed by an outage arrive all at once, and are not a flood.
             silence = now - self._ping_window - 1.0
             late = max(-self._pings_in_window, 0) + silence / MIN_PING_INTERVAL
             self._pings_in_window = -int(min(late, self.local.idle_timeout / MIN_PING_INTERVAL))
@@ -300,13 +288,15 @@ class SessionMachine:
 
     def _take_request(self, request: Request, events: list[Event]) -> None:
         if not self.takes_requests:
-            raise ViolationError(ErrorCode.STATE, "the peer sent a request; none were agreed on")
+            raise ViolationError(
+                ErrorCode.STATE, "the peer sent a request, but requests were not negotiated"
+            )
         if request.id in self.owed:
-            raise ViolationError(ErrorCode.STATE, f"request {request.id} is open already")
+            raise ViolationError(ErrorCode.STATE, f"duplicate request id {request.id}")
         if len(self.owed) >= self.local.max_in_flight:
             raise ViolationError(
                 ErrorCode.LIMIT,
-                f"the peer has more than {self.local.max_in_flight} requests open",
+                f"the peer has more than {self.local.max_in_flight} requests in flight",
             )
         self.owed.add(request.id)
         events.append(request)
@@ -341,10 +331,10 @@ class SessionMachine:
             raise ViolationError(
                 ErrorCode.VERSION,
                 f"the peer chose protocol version {welcome.version}",
-                why=f"it was offered {local.minimum_version} to {local.maximum_version}",
+                why=f"this node offered {local.minimum_version} to {local.maximum_version}",
             )
         known = local.required | local.optional
-        self._check_features(welcome.features & ~known, "the peer uses", "it was not offered")
+        self._check_features(welcome.features & ~known, "the peer uses", "this node did not offer")
         self._check_features(
             local.required & ~welcome.features, "this node requires", "the peer lacks"
         )
@@ -376,7 +366,7 @@ class SessionMachine:
         if self._certified_id is not None and node_id != self._certified_id:
             raise ViolationError(
                 ErrorCode.IDENTITY,
-                f"the peer says it is node {node_id}",
+                f"the peer claims to be node {node_id}",
                 why=f"its certificate was issued for {self._certified_id}",
             )
 
@@ -389,9 +379,11 @@ class SessionMachine:
     # Time -------------------------------------------------------------------------------------
 
     def hasten_pings(self, count: int, interval: float, now: float) -> None:
-        """Send the next *count* pings *interval* seconds apart instead of ``ping_interval``, from
-        *now* on; no closer than :data:`MIN_PING_INTERVAL`. Those asked for before count as some of
-        them. Nothing outside of an open session."""
+        """Send the next *count* pings at a shorter interval, if the session is open.
+
+        The minimum interval still applies, and pings left from an earlier burst count towards
+        *count*.
+        """
         if self.state is not State.OPEN:
             return
         self._extra_pings = max(self._extra_pings, min(count, MAX_EXTRA_PINGS))
@@ -399,7 +391,7 @@ class SessionMachine:
         self._next_ping = min(self._next_ping, max(now, self._last_ping + self._extra_interval))
 
     def next_deadline(self) -> float:
-        """When :meth:`tick` wants to be called, at the latest; infinity when never again."""
+        """Return when :meth:`tick` is next due, or infinity if the session has ended."""
         if self.state in ENDED:
             return float("inf")
         if self.state in HANDSHAKE:
@@ -407,14 +399,14 @@ class SessionMachine:
         return min(self._last_frame + self.local.idle_timeout, self._next_ping)
 
     def tick(self, now: float) -> list[Event]:
-        """Do what is due: send a ping, give up on a silent peer."""
+        """Run the timers that are due: send a ping, or time out a silent peer."""
         events: list[Event] = []
         if self.state in ENDED or now < self.next_deadline():
             return events
         if self.state in HANDSHAKE:
             self._expire(
                 "handshake_timeout",
-                f"the handshake took longer than {self.local.handshake_timeout:g} s",
+                f"the peer handshake timed out after {self.local.handshake_timeout:g} s",
                 "network.handshake_timeout",
                 events,
             )
@@ -444,7 +436,7 @@ class SessionMachine:
         events.append(Failed(reason, SessionTimeoutError(what, key=key)))
 
     def _fail(self, violation: ViolationError, events: list[Event]) -> None:
-        # What the peer is told is our own text: it holds none of its bytes and no secret.
+        # The text sent to the peer is our own: it contains none of its bytes and no secrets.
         told = violation.what + (f": {violation.why}" if violation.why else "")
         code = violation.error_code
         data = encode(Error(code, told[:500]))

@@ -1,4 +1,4 @@
-"""The states of a session and the tables that lead from one to the next.
+"""The states of a peer session and their transition tables.
 
 ``docs/reference/peer-protocol.md`` draws its diagram from these.
 """
@@ -43,7 +43,7 @@ Table = dict[State, dict[type[Message], State]]
 
 
 def _established(state: State) -> dict[type[Message], State]:
-    """The transitions that all states between the handshake and the end have in common."""
+    """Return the transitions shared by all states between the handshake and the end."""
     return {Ping: state, Pong: state, Response: state, Error: State.FAILED}
 
 
@@ -59,7 +59,7 @@ SEND: Final[Table] = {
     State.CLOSED: {},
     State.FAILED: {},
 }
-"""State, message sent, next state."""
+"""The next state, by current state and message sent."""
 
 RECEIVE: Final[Table] = {
     State.START: {},
@@ -74,7 +74,7 @@ RECEIVE: Final[Table] = {
     State.CLOSED: {},
     State.FAILED: {},
 }
-"""State, message received, next state."""
+"""The next state, by current state and message received."""
 
 SETTLED: Final[dict[State, State]] = {State.FINISHING: State.CLOSED}
 """Taken when no request is open in either direction."""
