@@ -204,7 +204,7 @@ class Sources:
     def _open_root(self, path: str) -> _Root:
         name = name_of(path)
         if not path or "\0" in path:
-            raise _invalid(path, "it is no path")
+            raise _invalid(path, "invalid path")
         if name and (fault := fault_of_name(name)):
             raise _invalid(path, fault)
         if self._confinement is None:
