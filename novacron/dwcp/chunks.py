@@ -1,4 +1,4 @@
-"""Chunks of a file: reading and writing them, and verifying those that a transfer resumes from.
+"""Reads and writes file chunks, and verifies the chunks that a transfer resumes from.
 
 All functions but the async one block on the disk: call them in a worker thread.
 """
@@ -21,12 +21,11 @@ import trio
 from novacron.dwcp.runs import Run
 
 SAMPLE_ALL_BELOW: Final = 1 << 30
-"""Bytes up to which everything is read back when a transfer goes on: it takes a second or two."""
+"""Files up to this size are verified in full on resume, which takes a second or two."""
 _SAMPLE_SHARE: Final = 100
-"""Above that, one chunk in so many. It is to find a disk that lost everything it had said it kept,
-not a single bad sector: the checksums of a file system, or a scrub, are for that."""
+"""Larger files are sampled, which detects a disk that lost synced writes but not a bad sector."""
 _CHECK_BATCH_BYTES: Final = 64 << 20
-"""Read in one go at most, so that a caller who was cancelled need not wait long."""
+"""Bounds each thread call, so that cancellation is quick."""
 
 T = TypeVar("T")
 
@@ -38,7 +37,7 @@ class Descriptor:
         self.descriptor = descriptor
 
     def close(self) -> None:
-        """Harmless when repeated."""
+        """Close the file descriptor. Idempotent."""
         descriptor, self.descriptor = self.descriptor, -1
         if descriptor >= 0:
             os.close(descriptor)
@@ -51,32 +50,27 @@ class Descriptor:
 
 
 def open_regular(path: str | bytes, directory: int | None = None) -> Descriptor:
-    """Open a regular file for reading. Raises OSError, also for a link or a pipe."""
+    """Open a regular file for reading; raise OSError for a symlink or special file."""
     flags = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
     file = Descriptor(os.open(path, flags, dir_fd=directory))
     if not stat.S_ISREG(os.fstat(file.descriptor).st_mode):
         file.close()
-        raise OSError(errno.EINVAL, "it is no regular file")
+        raise OSError(errno.EINVAL, "not a regular file")
     return file
 
 
 def take(items: Iterator[T], count: int) -> list[T]:
-    """The next *count* items: one trip to a thread for an iterator that blocks."""
+    """Return the next *count* items, so that a blocking iterator needs one thread call."""
     return list(islice(items, count))
 
 
 def read_exactly(descriptor: int, area: memoryview, offset: int) -> None:
-    """Fill *area* from *offset* on.
-
-    Raises:
-      EOFError: the file ends before.
-      OSError: it cannot be read.
-    """
+    """Fill *area* from the file at *offset*; raise EOFError if the file is too short."""
     position = 0
     while position < len(area):
         count = os.preadv(descriptor, [area[position:]], offset + position)
         if not count:
-            raise EOFError(f"the file ends at {offset + position}")
+            raise EOFError(f"unexpected end of file at offset {offset + position}")
         position += count
 
 
@@ -88,7 +82,7 @@ def write_exactly(descriptor: int, data: bytes | memoryview, offset: int) -> Non
 
 
 def extents(descriptor: int, begin: int, end: int) -> Iterator[tuple[int, int]]:
-    """Begin and end of each stretch in that range that is not a hole."""
+    """Yield (begin, end) of each data extent in a range of a sparse file."""
     while begin < end:
         try:
             begin = os.lseek(descriptor, begin, os.SEEK_DATA)
@@ -103,8 +97,7 @@ def extents(descriptor: int, begin: int, end: int) -> Iterator[tuple[int, int]]:
 
 
 def sample(runs: Iterable[Run], size: int) -> list[Run]:
-    """Which of the chunks in *runs* to read back: all of an object below 1 GiB, else one in a
-    hundred, among them the last of each run, which was the last to be written before the end."""
+    """Choose the chunks to verify: all up to 1 GiB, else 1 % plus the last of each run."""
     held = list(runs)
     if size <= SAMPLE_ALL_BELOW:
         return held
@@ -118,7 +111,7 @@ def sample(runs: Iterable[Run], size: int) -> list[Run]:
 
 
 def batches(runs: Iterable[Run], chunk_bytes: int) -> Iterator[Run]:
-    """*runs* cut into pieces of at most 64 MiB, each for one call of :func:`wrong_chunks`."""
+    """Split *runs* of chunks into batches of at most 64 MiB."""
     most = max(1, _CHECK_BATCH_BYTES // chunk_bytes)
     for first, count in runs:
         for begin in range(first, first + count, most):
@@ -128,12 +121,7 @@ def batches(runs: Iterable[Run], chunk_bytes: int) -> Iterator[Run]:
 def wrong_chunks(
     descriptor: int, size: int, chunk_bytes: int, run: Run, leaves: array[int]
 ) -> list[int]:
-    """The chunks of *run* whose content has another checksum than *leaves* (one for each chunk of
-    the object), or none because the file is too short.
-
-    Raises:
-      OSError: the file cannot be read.
-    """
+    """Return the chunks of *run* that are truncated or whose CRC-32 differs from *leaves*."""
     wrong = []
     buffer = memoryview(bytearray(chunk_bytes))
     for index in range(run[0], run[0] + run[1]):
@@ -156,7 +144,7 @@ async def find_wrong_chunks(
     leaves: array[int],
     threads: trio.CapacityLimiter,
 ) -> list[Run]:
-    """:func:`wrong_chunks` of all *runs*, in batches in worker threads."""
+    """Verify *runs* of chunks in worker threads; return those with a wrong checksum."""
     check = partial(wrong_chunks, descriptor, size, chunk_bytes)
     wrong = []
     for run in batches(runs, chunk_bytes):

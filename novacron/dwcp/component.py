@@ -44,13 +44,12 @@ if TYPE_CHECKING:
 logger = logging.getLogger("novacron.dwcp")
 
 MOST_THREADS: Final = 4
-"""The engine is bound by memory bandwidth before it needs more, and VMs want the CPUs."""
+"""Memory bandwidth limits the engine beyond this, and VMs need the CPUs."""
 START_POLL: Final = 0.1
-"""Seconds between looks at whether the node is READY, which nobody waits for here."""
 
 
 class Dwcp(DegradableComponent, ReloadableComponent, ObservableComponent):
-    """Serves DWCP: version 3 through the C engine, or version 1 where that cannot run."""
+    """Serves DWCP: version 3 through the C engine, or version 1 as a fallback."""
 
     name: ClassVar[str] = "dwcp"
     phase: ClassVar[Phase] = Phase.CORE
@@ -79,7 +78,7 @@ class Dwcp(DegradableComponent, ReloadableComponent, ObservableComponent):
         self._directory = directory
         self._node = node
         self._environment = environment
-        # Outlives a restoration, as the sessions do that have agreed on its dictionaries.
+        # Outlives a component restart, like the sessions that negotiated its dictionaries.
         self._codec = MessageCodec(settings.hde.dictionary)
         self._sampler: PathSampler | None = None
         self._pba: Pba | None = None
@@ -90,24 +89,22 @@ class Dwcp(DegradableComponent, ReloadableComponent, ObservableComponent):
 
     @property
     def directories(self) -> tuple[str, ...]:
-        """Where transfers may read and write without an administrator."""
+        """The directories that transfers may use without administrator rights."""
         return self._settings.amst.directories or (str(self._directory.root / "transfers"),)
 
     @property
     def transfers(self) -> Transfers:
-        """What moves; of the fallback while that serves.
-
-        Raises:
-          DwcpUnavailableError: the component does not serve.
-        """
+        """The active transfer service; raises DwcpUnavailableError if the component is down."""
         serving = self._full or self._fallback
         if serving is None:
-            raise DwcpUnavailableError("nothing can be moved", why="the DWCP component is down")
+            raise DwcpUnavailableError(
+                "data transfers are unavailable", why="the DWCP component is down"
+            )
         return serving.transfers
 
     @property
     def pba(self) -> Pba:
-        """What predicts and shares the links. Not for a boot: the first use imports it."""
+        """The bandwidth prediction service; imported on first use, so avoid it during boot."""
         if self._pba is None:
             from novacron.dwcp.pba.service import Pba
 
@@ -119,14 +116,13 @@ class Dwcp(DegradableComponent, ReloadableComponent, ObservableComponent):
     # Paths and modes -----------------------------------------------------------------------------
 
     def path(self, peer: str) -> PathMeasure | None:
-        """What was measured of the way to *peer*; None where nothing was, and before READY."""
+        """Return the measurements of the path to *peer*; None if unmeasured or before READY."""
         measure = self._sampler.measure(peer) if self._sampler is not None else None
         judged = self._environment.path_mode(peer) if measure and self._environment else None
         return measure._replace(mode=judged.name) if measure and judged else measure
 
     def mode_of(self, peer: str) -> str:
-        """The network mode that holds for the path to *peer*: ``dwcp.mode`` where that forces one,
-        else the path's own where it was measured, else the node's."""
+        """Return the network mode for *peer*: the configured one, else the path's or node's."""
         environment = self._environment
         if environment is None or self._settings.mode != "auto":
             return self._settings.mode
@@ -136,13 +132,12 @@ class Dwcp(DegradableComponent, ReloadableComponent, ObservableComponent):
     # The component contract ----------------------------------------------------------------------
 
     async def initialize(self, nursery: trio.Nursery) -> None:
-        """Start the engine, bind the data listener, take up interrupted transfers.
+        """Start the engine, bind the data listener and resume interrupted transfers.
 
         Raises:
-          DwcpUnavailableError: the C extension or libcrypto cannot be used, and version 1 was not
-            asked for.
-          PortTakenError, PortDeniedError, AddressUnavailableError, AddressInvalidError: about
-            ``dwcp.amst.port`` and ``dwcp.amst.listen_address``.
+          DwcpUnavailableError: the C extension or libcrypto is unusable, and v1 is not configured.
+          PortTakenError, PortDeniedError, AddressUnavailableError, AddressInvalidError:
+          ``dwcp.amst.port`` or ``dwcp.amst.listen_address`` cannot be bound.
         """
         service = self._service()
         threads = self._settings.amst.threads or min(MOST_THREADS, len(os.sched_getaffinity(0)))
@@ -151,19 +146,19 @@ class Dwcp(DegradableComponent, ReloadableComponent, ObservableComponent):
         except NativeError as exc:
             self._why = f"{exc.what}: {exc.why}" if exc.why else exc.what
             raise DwcpUnavailableError(
-                "protocol version 3 cannot run", why=self._why, remedy=exc.remedy
+                "cannot start DWCP protocol version 3", why=self._why, remedy=exc.remedy
             ) from exc
         self._full = service
         # A reload may have come while the engine started.
         service.limit(self._settings.amst.limit_bps)
         if self._fallback is not None:
-            # The port is its until now; from here on nothing can fail that it would still serve for.
+            # The fallback holds the port; close it only now that the engine has started.
             await self._fallback.aclose()
             self._fallback = None
         await self._open(service, nursery)
 
     async def initialize_fallback(self, nursery: trio.Nursery) -> None:
-        """Version 1 only."""
+        """Start DWCP with protocol version 1 only."""
         self._fallback = self._service(fallback=self._why)
         await self._open(self._fallback, nursery)
 
@@ -184,7 +179,7 @@ class Dwcp(DegradableComponent, ReloadableComponent, ObservableComponent):
                 service.limit(settings.amst.limit_bps)
 
     async def reread(self, key: str) -> FileChange:
-        """Peers have agreed on the dictionary for as long as their sessions last."""
+        """Report whether the dictionary file changed; sessions pin it, so that needs a restart."""
         changed = False
         if self._codec.retrained:
             changed = await trio.to_thread.run_sync(self._codec.retrained_has_changed)
@@ -193,7 +188,7 @@ class Dwcp(DegradableComponent, ReloadableComponent, ObservableComponent):
     async def health_check(self, depth: HealthDepth) -> Health:
         serving = self._full or self._fallback
         if serving is None or not serving.listening:
-            return Health(HealthState.UNHEALTHY, "the data listener is not up")
+            return Health(HealthState.UNHEALTHY, "the data listener is not running")
         return Health(HealthState.HEALTHY, "", {"links": len(serving.links)})
 
     def statistics(self) -> Mapping[str, Any]:
@@ -228,16 +223,16 @@ class Dwcp(DegradableComponent, ReloadableComponent, ObservableComponent):
             self._directory.root,
             address=self._settings.amst.listen_address or self._network_settings.listen_address,
             again=self._port,
-            # Twice what a boot needs: the node's own log and database grow as well.
+            # Twice the boot minimum, since the node's log and database also grow.
             reserve_bytes=2 * self._resources.min_free_disk_bytes,
         )
         self._port = service.port
         self._node.publish_address("dwcp", service.address)
-        logger.info("listening for data", extra={"address": service.address})
+        logger.info("listening for data connections", extra={"address": service.address})
         nursery.start_soon(self._watch_paths)
 
     async def _watch_paths(self) -> None:
-        """Measure from READY on: no boot waits for it, nor for its import."""
+        """Run path sampling and bandwidth prediction once READY, so that boot is not delayed."""
         while self._node.state is NodeState.STARTING:  # noqa: ASYNC110 - there is no event for it
             await trio.sleep(START_POLL)
         if self._sampler is None:

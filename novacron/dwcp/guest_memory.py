@@ -1,8 +1,8 @@
-"""The memory of a running guest over a byte stream: fewer bytes than QEMU's own stream has, since pages
-that are sent again travel as differences and land in the waiting guest's memory.
+"""Transfers a running guest's memory over a byte stream, delta-encoding resent pages.
 
-QEMU is given one end of a pair of sockets, and says and hears there what it would on the wire. The pages
-are encoded in ``native/src/nc_pages_coder.c``; the stream encrypts them in ``nc_amst_encryption.c``.
+QEMU gets one end of a socket pair and speaks its normal migration protocol there. Pages are encoded
+in ``native/src/nc_pages_coder.c``, encrypted in ``nc_amst_encryption.c``, and written directly into
+the destination guest's memory.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ __all__ = ["MOST_IMAGES", "PageCounts", "Passage", "index", "receiving", "sendin
 
 PIECE = 65536
 BUFFER = 1 << 20
-"""Between QEMU and the coder; QEMU guesses the rate of the wire from how fast it is heard."""
+"""Between QEMU and the encoder; QEMU estimates bandwidth from how fast this buffer drains."""
 SO_SNDBUFFORCE = 32
 ENDLESS = 1 << 60
 
@@ -35,7 +35,7 @@ Damaged = Callable[[int, NativeError], Awaitable[object]]
 
 
 class Wire(Protocol):
-    """A byte stream with a socket behind it."""
+    """A byte stream backed by a socket."""
 
     def fileno(self) -> int: ...
     async def send_all(self, data: bytes | bytearray | memoryview) -> None: ...
@@ -43,18 +43,18 @@ class Wire(Protocol):
 
 
 class Passage:
-    """A guest's memory on its way."""
+    """A guest memory transfer in progress."""
 
     def __init__(self, pages: Pages, qemu: socket.socket) -> None:
         self._pages = pages
         self._qemu = qemu
 
     def fileno(self) -> int:
-        """The socket that QEMU is to be given."""
+        """Return the socket descriptor to pass to QEMU."""
         return self._qemu.fileno()
 
     def given(self) -> None:
-        """QEMU has it: its end is the stream's end from now on."""
+        """Close this process's copy of QEMU's socket, so that QEMU's close ends the stream."""
         self._qemu.close()
 
     def counts(self) -> PageCounts:
@@ -69,11 +69,14 @@ async def sending(
     indexes: Sequence[Path] = (),
     ask: Callable[[int], Awaitable[int]] | None = None,
 ) -> AsyncIterator[Passage]:
-    """For the QEMU that the guest leaves. *budget*: most bytes of its pages that are kept here meanwhile.
-    *limit*: most bytes a second on the wire; 0: none. *indexes*: files that :func:`index` made of images
-    that the other side has as well; pages that are in them are not sent. *ask*: returns how many pages the
-    other side has read from its images, once they are more than what it is given.
-    Leaving the context ends what is not done."""
+    """Relay the source QEMU's migration stream to *wire*; exiting the context aborts it.
+
+    Args:
+      budget: The maximum bytes of pages cached for delta encoding.
+      limit: The rate limit in bytes per second; 0 for none.
+      indexes: :func:`index_image` files of images at the destination; their pages are not sent.
+      ask: Waits until the destination has read more image pages than given; returns the count.
+    """
     async with contextlib.AsyncExitStack() as stack:
         opened = [
             await stack.enter_async_context(await trio.open_file(path, "rb")) for path in indexes
@@ -94,7 +97,7 @@ async def sending(
                     read = await ask(read)
                     pages.read(read)
             except NovaCronError:
-                pass  # the other side went away, which is noticed elsewhere
+                pass  # a lost peer is detected elsewhere
             finally:
                 pages.read(ENDLESS)
 
@@ -114,12 +117,11 @@ async def receiving(
     images: Sequence[int] = (),
     damaged: Damaged | None = None,
 ) -> AsyncIterator[Passage]:
-    """For the QEMU that waits; *memory* is a descriptor of all that its guest has.
+    """Relay *wire* to the destination QEMU, whose guest RAM is the descriptor *memory*.
 
     Args:
-      images: sockets to what serves the images of the sender's *indexes*, in the same order.
-      damaged: told which of the images cannot be used, and why, before QEMU and the sender notice that
-        this ended.
+      images: Sockets that serve the images of the sender's *indexes*, in the same order.
+      damaged: Called with an unusable image's number and error, before the stream is closed.
     """
     pages = Pages(images)
     size = os.fstat(memory).st_size
@@ -137,11 +139,7 @@ async def receiving(
 
 
 async def index(server: socket.socket, ranges: Sequence[tuple[int, int]], file: int) -> None:
-    """Write to *file* where each block of an image lies; see :func:`novacron._native.pages.index`.
-
-    Raises:
-      NativeError: the image cannot be read, or the file not written.
-    """
+    """Write an index of an image's block offsets to *file*; raise NativeError on I/O errors."""
 
     async def end_early() -> None:
         try:
@@ -175,11 +173,11 @@ async def _joined(
     outward: bool,
 ) -> AsyncIterator[Passage]:
     ours, qemus = socket.socketpair()
-    # So that it goes on while what it said is coded.
+    # Lets QEMU keep writing while earlier data is encoded.
     _buffer(qemus, BUFFER)
     near = trio.SocketStream(trio.socket.from_stdlib_socket(ours))
     wired = socket.socket(fileno=os.dup(wire.fileno()))
-    # So that the link has something to send while the next batch is coded.
+    # Keeps the link busy while the next batch is encoded.
     _buffer(wired, BUFFER // 2)
     ends_at = wired if outward else ours
     served = [] if outward else [socket.socket(fileno=os.dup(image)) for image in images]
@@ -191,7 +189,7 @@ async def _joined(
         except NativeError as exc:
             if damaged is not None and pages.damaged is not None:
                 await damaged(pages.damaged, exc)
-            # Whoever waits for either QEMU learns from it that this broke.
+            # Both QEMUs then see the failure and report it.
             for end in (ours, wired):
                 _shut(end, socket.SHUT_RDWR)
         finally:
@@ -201,7 +199,7 @@ async def _joined(
         with contextlib.suppress(trio.BrokenResourceError, trio.ClosedResourceError):
             await back(near)
         if outward:
-            # A QEMU that has written its last byte waits on the return path, and notices nothing else.
+            # After its last write, QEMU only watches the return path.
             _shut(ours, socket.SHUT_WR)
 
     try:
@@ -223,7 +221,7 @@ async def _joined(
 
 
 def _buffer(end: socket.socket, size: int) -> None:
-    # Beyond the system's limit only root may.
+    # Only root may exceed the system limit (SO_SNDBUFFORCE).
     for option in (socket.SO_SNDBUF, SO_SNDBUFFORCE):
         with contextlib.suppress(OSError):
             end.setsockopt(socket.SOL_SOCKET, option, size)

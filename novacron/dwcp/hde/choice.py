@@ -1,5 +1,4 @@
-"""How one transfer is to be encoded, as an operator writes it: ``auto``, ``off``, ``lz4``, ``zstd``
-or ``zstd:LEVEL``; nothing for what the node's configuration says."""
+"""Parses a transfer's codec option: ``auto``, ``off``, ``lz4``, ``zstd`` or ``zstd:LEVEL``."""
 
 from __future__ import annotations
 
@@ -11,29 +10,29 @@ from novacron.dwcp.link import Coding
 
 MIN_LEVEL: Final = -7
 MAX_LEVEL: Final = 19
-"""Levels of zstd. Past the highest, a window is larger than any chunk."""
+"""zstd levels; higher ones only add windows larger than any chunk."""
 _CHOICE: Final = re.compile(r"|auto|off|lz4|zstd(:-?[0-9]{1,2})?")
 _POLICIES: Final = {"auto": "adaptive", "off": "off"}
 
 
 def fault_of(text: str) -> str:
-    """What is wrong with *text*; empty where nothing is."""
+    """Return why *text* is not a valid codec option, or "" if it is valid."""
     if _CHOICE.fullmatch(text) is None:
-        return "it must be auto, off, lz4, zstd or zstd:LEVEL"
+        return "the codec must be auto, off, lz4, zstd or zstd:LEVEL"
     level = text.partition(":")[2]
     if level and not MIN_LEVEL <= int(level) <= MAX_LEVEL:
-        return f"the level of zstd is {MIN_LEVEL} to {MAX_LEVEL}"
+        return f"the zstd level must be from {MIN_LEVEL} to {MAX_LEVEL}"
     return ""
 
 
 def default(settings: HdeSettings) -> Coding:
-    """What ``dwcp.hde`` says."""
+    """Return the default encoding configured in ``dwcp.hde``."""
     plain = Coding("off", "zstd", settings.level, level_max=settings.level_max)
     return chosen(settings.codec, plain)
 
 
 def chosen(text: str, node: Coding) -> Coding:
-    """The coding for *text*, which was checked; *node*, the configured one, fills in the rest."""
+    """Return the encoding for a validated codec option, with defaults from *node*."""
     if not text:
         return node
     codec, _, level = text.partition(":")

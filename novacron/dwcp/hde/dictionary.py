@@ -1,7 +1,7 @@
-"""Dictionaries for messages, as files: ``docs/reference/peer-protocol.md`` has the layout.
+"""The file format of zstd message dictionaries; see ``docs/reference/peer-protocol.md``.
 
-A zstd dictionary that is cut short or changed is still one to zstd, and would make garbage of what
-it decodes; so a file says how long its dictionary is and what its SHA-256 is.
+zstd accepts a truncated or modified dictionary and decodes garbage, so files have a length and
+SHA-256.
 """
 
 from __future__ import annotations
@@ -18,15 +18,14 @@ from novacron.record import Record
 MAGIC: Final = b"NCZD"
 FORMAT: Final = 1
 HEADER: Final = struct.Struct(">4sBxHI32s")
-"""Magic, format, a zero, id, bytes of the dictionary, its SHA-256."""
+"""Magic, format, padding, id, dictionary size and SHA-256."""
 ZSTD_MAGIC: Final = b"\x37\xa4\x30\xec"
-"""What a zstd dictionary begins with, RFC 8878, 5."""
+"""RFC 8878, section 5."""
 MAX_BYTES: Final = 256 * 1024
-"""The largest dictionary. Past a few ten KiB they do not gain anything here; what is read is bounded."""
+"""Bounds what is read; dictionaries beyond a few tens of KiB gain nothing."""
 SHIPPED: Final = Path(__file__).parent / "dictionaries"
 RETRAINED: Final = 0x8000
-"""Ids from here on are of dictionaries that operators made, and come from their content: two that
-differ hardly ever share one, and where they do, their hashes still differ."""
+"""Operator-trained ids start here and derive from the content; digests resolve collisions."""
 KEY: Final = "dwcp.hde.dictionary"
 
 
@@ -35,7 +34,7 @@ class Dictionary(Record):
     digest: bytes
     """SHA-256."""
     content: bytes
-    """As zstd takes it."""
+    """The raw zstd dictionary."""
     path: str
 
     @property
@@ -48,45 +47,38 @@ def retrained_id(content: bytes) -> int:
 
 
 def file_of(id: int, content: bytes) -> bytes:
-    """What a file of it holds."""
+    """Serialise a zstd dictionary with its file header."""
     digest = hashlib.sha256(content).digest()
     return HEADER.pack(MAGIC, FORMAT, id, len(content), digest) + content
 
 
 def read_dictionary(path: Path, *, key: str = "") -> Dictionary:
-    """The dictionary in the file *path*. Blocks on the disk.
-
-    Args:
-      key: The configuration key that names the file, for the error.
-
-    Raises:
-      DictionaryError: it cannot be read, or is damaged.
-    """
+    """Read and verify a dictionary file; raise DictionaryError naming config *key*. Blocks."""
     try:
         with path.open("rb") as file:
             data = file.read(HEADER.size + MAX_BYTES + 1)
     except OSError as exc:
         raise _unusable(path, exc.strerror or str(exc), key) from exc
     if len(data) < HEADER.size:
-        raise _unusable(path, f"it ends after {len(data)} bytes, within its header", key)
+        raise _unusable(path, f"the header is truncated after {len(data)} bytes", key)
     magic, format, id, size, digest = HEADER.unpack_from(data)
     content = data[HEADER.size :]
     if magic != MAGIC:
-        fault = "it is no dictionary of novacron"
+        fault = "not a NovaCron dictionary file"
     elif format != FORMAT:
-        fault = f"its format is {format}, and this version reads {FORMAT}"
+        fault = f"unsupported format {format}, expected {FORMAT}"
     elif size > MAX_BYTES:
-        fault = f"it says that its dictionary has {size} bytes, and {MAX_BYTES} are the most"
+        fault = f"the declared size of {size} bytes exceeds the limit of {MAX_BYTES}"
     elif len(content) < size:
-        fault = f"it was cut short: {len(content)} of {size} bytes are there"
+        fault = f"the file is truncated: {len(content)} of {size} bytes are present"
     elif len(content) > size:
-        fault = f"bytes follow the {size} of its dictionary"
+        fault = f"the file has extra data after the {size}-byte dictionary"
     elif hashlib.sha256(content).digest() != digest:
-        fault = "it is damaged: its SHA-256 is another one"
+        fault = "the file is corrupt: SHA-256 mismatch"
     elif not content.startswith(ZSTD_MAGIC):
-        fault = "what is in it is no zstd dictionary"
+        fault = "the content is not a zstd dictionary"
     elif id == 0 or (id >= RETRAINED and id != retrained_id(content)):
-        fault = f"its id cannot be {id}"
+        fault = f"invalid dictionary id {id}"
     else:
         return Dictionary(id, digest, content, str(path))
     raise _unusable(path, fault, key)
@@ -94,19 +86,17 @@ def read_dictionary(path: Path, *, key: str = "") -> Dictionary:
 
 def _unusable(path: Path, why: str, key: str) -> DictionaryError:
     remedy = (
-        "copy the file there again, make a new one with novacron hde train, or unset the key; until "
-        "then the node does without it"
+        "restore the file, create a new one with novacron hde train, or unset the key; until then the node runs without this dictionary"
         if key
-        else "install novacron again; until then the node does without it"
+        else "reinstall novacron; until then the node runs without this dictionary"
     )
     return DictionaryError(
-        f"cannot use the dictionary {path} for messages", why=why, remedy=remedy, key=key
+        f"cannot use the message dictionary {path}", why=why, remedy=remedy, key=key
     )
 
 
 def shipped_paths() -> Iterator[Path]:
-    """The package's own dictionaries, the newest first. An old one stays as long as nodes that have no newer
-    one are about."""
+    """Yield the bundled dictionary files, newest first; older ones serve older peers."""
     numbered = [(int(path.stem), path) for path in SHIPPED.glob("*.zdict") if path.stem.isdecimal()]
     for _, path in sorted(numbered, reverse=True):
         yield path

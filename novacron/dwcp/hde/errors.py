@@ -8,18 +8,18 @@ from novacron.errors import DwcpError, InvalidError, RemoteProtocolError, Unavai
 
 
 class CodedMessageError(DwcpError, RemoteProtocolError):
-    """An encoded message is not what it says it is."""
+    """A compressed message is invalid."""
 
     code: ClassVar[str] = "dwcp.coded_message"
 
 
 class DictionaryError(DwcpError, UnavailableError):
-    """A dictionary cannot be used; messages go without it."""
+    """A compression dictionary is unusable, so messages are sent without it."""
 
     code: ClassVar[str] = "dwcp.dictionary"
 
 
 class TrainingError(DwcpError, InvalidError):
-    """No dictionary can be made of these messages."""
+    """A dictionary cannot be trained from the given messages."""
 
     code: ClassVar[str] = "dwcp.training"

@@ -1,6 +1,5 @@
-"""Content-addressed blocks: what a receiver holds already need not cross a link.
+"""Block-level deduplication: data that the receiver already has is not sent.
 
-A file is cut where its content says so, and each block is known by its SHA-256. A receiver keeps an
-index of the blocks in files it received, one for each tenant; a sender offers the blocks of a file it
-is about to send, and sends what is left over.
+Files are split by content-defined chunking, and each block is identified by its SHA-256. The
+receiver indexes received files per tenant; the sender offers a file's blocks and sends the rest.
 """

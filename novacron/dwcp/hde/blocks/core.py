@@ -1,7 +1,4 @@
-"""Blocks as data: how a page of them is packed, and which chunks the receiver's blocks cover.
-
-Nothing here reads a file or a clock.
-"""
+"""Packs pages of blocks and computes which chunks the receiver's blocks cover. Pure."""
 
 from __future__ import annotations
 
@@ -16,12 +13,11 @@ from novacron.record import Record
 DIGEST_BYTES: Final = 32
 """SHA-256."""
 MAX_BLOCKS: Final = 4096
-"""In one page: 256 MiB of content on average, and 150 KiB of message."""
+"""Per page: on average 256 MiB of content in a 150 KiB message."""
 MAX_PLACES_BYTES: Final = MAX_BLOCKS * 13
-"""The packed offsets and sizes of one page at worst; with few holes a block takes four bytes."""
+"""The worst case for one page's packed offsets and sizes; a block usually takes four bytes."""
 MAX_RANGES: Final = 1 << 18
-"""Held ranges of partly held chunks that a sender remembers of one file; 4 MiB of memory. Chunks past
-that are sent whole, which is never wrong."""
+"""Matched ranges of partly matched chunks tracked per file (4 MiB); later ones are sent whole."""
 
 
 Block: TypeAlias = tuple[int, int, bytes]
@@ -31,8 +27,7 @@ Range: TypeAlias = tuple[int, int]
 
 
 class Scheme(Record):
-    """How files are cut. Both ends have to cut alike, so a scheme never changes: another way of
-    cutting gets another number."""
+    """Content-defined chunking parameters; both ends must match, so changes need a new number."""
 
     number: int
     minimum: int
@@ -41,14 +36,12 @@ class Scheme(Record):
 
 
 SCHEME: Final = Scheme(1, 16 << 10, 64 << 10, 256 << 10)
-"""64 KiB on average: a change of one byte moves some 76 KiB, and the hashes of a GiB are half a MiB of
-messages. With 32 KiB it would be 41 KiB and 1 MiB, with 128 KiB 146 KiB and a quarter (measured on 256 MiB
-of random content, 50 changes of one byte each)."""
+"""With 64 KiB blocks, a one-byte change resends about 76 KiB and a GiB needs 0.5 MiB of hashes (32
+KiB: 41 KiB and 1 MiB; 128 KiB: 146 KiB and 0.25 MiB; measured on 256 MiB of random data)."""
 
 
 class Stamp(Record):
-    """Identifies the version of a file that was indexed. It needs the ctime: a file that replaced
-    another may have the same size, the same mtime and, since they are reused, the same inode."""
+    """Identifies an indexed file version; ctime catches replacements that reuse the inode."""
 
     size: int
     mtime_ns: int
@@ -63,7 +56,7 @@ class Stamp(Record):
 
 
 class Location(Record):
-    """Where the index says that a block lies."""
+    """The location of a block according to the index."""
 
     file: int
     path: bytes
@@ -73,8 +66,7 @@ class Location(Record):
 
 
 def pack_places(blocks: Sequence[Block], begin: int) -> bytes:
-    """Where *blocks* lie, in order, none over another: for each the gap to the end of the one before
-    (the first to *begin*) and its size, as LEB128 numbers."""
+    """Encode ordered, disjoint blocks as LEB128 (gap, size) pairs, starting from *begin*."""
     packed = bytearray()
     end = begin
     for offset, size, _ in blocks:
@@ -84,18 +76,10 @@ def pack_places(blocks: Sequence[Block], begin: int) -> bytes:
 
 
 def unpack_blocks(places: bytes, digests: bytes, begin: int, end: int) -> list[Block]:
-    """The inverse of :func:`pack_places`, with each block's digest.
-
-    Args:
-      end: No block reaches beyond it.
-
-    Raises:
-      ValueError: there are other blocks than digests, too many of either, one that is larger than
-        blocks are, or one that lies beyond the end.
-    """
+    """Decode a page of blocks between *begin* and *end*; raise ValueError if it is invalid."""
     count, rest = divmod(len(digests), DIGEST_BYTES)
     if rest or count > MAX_BLOCKS:
-        raise ValueError(f"{len(digests)} bytes of digests")
+        raise ValueError(f"invalid digest list length of {len(digests)} bytes")
     blocks: list[Block] = []
     position = 0
     for index in range(count):
@@ -103,9 +87,9 @@ def unpack_blocks(places: bytes, digests: bytes, begin: int, end: int) -> list[B
         size, position = runs.read_number(places, position)
         offset, begin = begin + gap, begin + gap + size
         if not 0 < size <= SCHEME.maximum:
-            raise ValueError(f"a block of {size} bytes")
+            raise ValueError(f"invalid block size of {size} bytes")
         if begin > end:
-            raise ValueError(f"a block up to {begin}, of {end} bytes")
+            raise ValueError(f"a block ends at {begin}, past the page's end at {end}")
         start = index * DIGEST_BYTES
         blocks.append((offset, size, digests[start : start + DIGEST_BYTES]))
     if position != len(places):
@@ -114,17 +98,17 @@ def unpack_blocks(places: bytes, digests: bytes, begin: int, end: int) -> list[B
 
 
 class Chunk(Record):
-    """A chunk of which at least a part is held. What no block covers is zero."""
+    """A chunk that the receiver has in whole or in part; bytes outside any block are zero."""
 
     number: int
     whole: bool
-    """Everything in it is held or zero."""
+    """Every byte is matched or zero."""
     ranges: tuple[Range, ...]
-    """The held ranges, in order and not touching; offsets count from the start of the file."""
+    """The matched ranges, ordered and merged, with file offsets."""
 
 
 def pieces(offset: int, size: int, chunk_bytes: int) -> Iterator[tuple[int, int, int]]:
-    """Chunk, offset and size of the parts that a range has in each chunk."""
+    """Split a byte range at chunk boundaries, yielding (chunk, offset, size)."""
     end = offset + size
     while offset < end:
         chunk = offset // chunk_bytes
@@ -134,8 +118,7 @@ def pieces(offset: int, size: int, chunk_bytes: int) -> Iterator[tuple[int, int,
 
 
 class Coverage:
-    """Which chunks the blocks that are held make whole, and which in part. Takes pieces of blocks
-    in the order of their places, each within one chunk; holds the state of one chunk."""
+    """Tracks which chunks the matched blocks cover; add pieces in order, one chunk at a time."""
 
     def __init__(self, size: int, chunk_bytes: int) -> None:
         self._size = size
@@ -145,7 +128,7 @@ class Coverage:
         self._ranges: list[Range] = []
 
     def add(self, chunk: int, offset: int, size: int, held: bool) -> Chunk | None:
-        """Add a piece. If it begins a new chunk, returns the previous one, unless none of that is held."""
+        """Add a piece of a block; return the previous chunk if it just ended and has matches."""
         before = None
         if chunk != self._chunk:
             before = self.finish(self._size)
@@ -159,7 +142,7 @@ class Coverage:
         return before
 
     def finish(self, offered: int) -> Chunk | None:
-        """End the current chunk. Bytes after *offered* are unknown, and need not be zero."""
+        """End the current chunk and return it if it has matches; data past *offered* is unknown."""
         chunk = None
         if self._ranges:
             end = min(self._size, (self._chunk + 1) * self._chunk_bytes)
@@ -170,7 +153,7 @@ class Coverage:
 
 
 class Tally:
-    """The sender's summary of the receiver's answers: four bytes a chunk, and :data:`MAX_RANGES`."""
+    """The sender's summary of which blocks the receiver has, in bounded memory."""
 
     def __init__(self, size: int, chunk_bytes: int) -> None:
         self._chunk_bytes = chunk_bytes
@@ -178,10 +161,10 @@ class Tally:
         self._whole = array("I", bytes(4)) * -(-size // chunk_bytes)
         self._offsets, self._sizes = array("Q"), array("Q")
         self.hits = 0
-        """Blocks that are held."""
+        """The number of matched blocks."""
 
     def add(self, blocks: Sequence[Block], held: bytes) -> None:
-        """*held*: bit ``i`` for block ``i``, as in :mod:`~novacron.dwcp.runs`."""
+        """Record a page of blocks with the receiver's bitmap of matches."""
         for index, (offset, size, _) in enumerate(blocks):
             is_held = runs.is_set(held, index)
             self.hits += is_held
@@ -202,11 +185,11 @@ class Tally:
                 self._sizes.append(size)
 
     def whole_bytes(self, bits: runs.Bits) -> int:
-        """Bytes of the held blocks in those chunks of *bits* that they cover fully."""
+        """Return the matched bytes in the fully covered chunks among *bits*."""
         return runs.sum_over(bits, self._whole)
 
     def ranges(self, bits: runs.Bits) -> list[Range]:
-        """The held ranges of partly covered chunks, except the chunks in *bits*."""
+        """Return the matched ranges of partly covered chunks, except the chunks in *bits*."""
         return [
             (offset, size)
             for offset, size in zip(self._offsets, self._sizes, strict=True)

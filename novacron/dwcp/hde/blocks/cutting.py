@@ -1,4 +1,4 @@
-"""Cutting a file into blocks, a piece at a time, without its holes.
+"""Splits a file into content-defined blocks, skipping holes.
 
 Everything here blocks on the disk: call it in a worker thread.
 """
@@ -18,19 +18,17 @@ from novacron.dwcp.hde.blocks.core import SCHEME, Block, pieces
 from novacron.errors import NativeError
 
 Cut: TypeAlias = Callable[[memoryview, bool], list[int]]
-"""``cut(data, last)``: where the blocks end that begin at the start of *data*. Unless it is the last,
-what is behind the last end is to be given again with more behind it."""
+"""``cut(data, last)`` returns block end offsets; unless *last*, pass the remainder again."""
 
 BATCH_BLOCKS: Final = 512
-"""Blocks to cut in one trip to a thread, some 32 MiB, so that cancelling does not take long."""
+"""Blocks per thread call (about 32 MiB), so that cancellation is quick."""
 _WINDOW_BYTES: Final = 4 << 20
-"""Read at once, and the memory of one file that is cut."""
+"""The read buffer size per file."""
 _ZEROS: Final = bytes(1 << 20)
 
 
 class Checksums:
-    """CRC-32 of the chunks of a file, as its content is read in order: what a receiver claims to
-    hold is compared with these, without reading the file once more."""
+    """Computes per-chunk CRC-32s during a sequential read, to avoid reading a file twice."""
 
     def __init__(self, size: int, chunk_bytes: int) -> None:
         chunks = -(-size // chunk_bytes)
@@ -44,7 +42,7 @@ class Checksums:
         self._value = 0
 
     def add(self, offset: int, data: memoryview) -> None:
-        """*data* lies at *offset*, behind what was added before; what is between is zero."""
+        """Add *data* at *offset*, after all earlier data; gaps count as zeros."""
         for chunk, start, length in pieces(offset, len(data), self._chunk_bytes):
             if chunk != self._chunk:
                 self.finish()
@@ -54,7 +52,7 @@ class Checksums:
             self._at = start + length
 
     def finish(self) -> None:
-        """The rest of the chunk is zero."""
+        """Finish the current chunk's checksum, padding it with zeros."""
         if self._chunk < 0:
             return
         self._skip(min(self._size, (self._chunk + 1) * self._chunk_bytes))
@@ -70,8 +68,7 @@ class Checksums:
 
 
 def find_cut() -> tuple[Cut | None, str]:
-    """How files are cut by :data:`~novacron.dwcp.hde.blocks.core.SCHEME`; None, and why, where the
-    compiled part that does it is missing. There is no other: in Python it would take a CPU hours."""
+    """Return the native chunker, or None and the reason; Python would be far too slow."""
     sizes = hde.BlockSizes(SCHEME.minimum, SCHEME.average, SCHEME.maximum)
     try:
         hde.block_ends(sizes, b"")
@@ -83,14 +80,9 @@ def find_cut() -> tuple[Cut | None, str]:
 def blocks_of(
     descriptor: int, size: int, cut: Cut, *, checksums: Checksums | None = None
 ) -> Iterator[Block]:
-    """The blocks of the first *size* bytes, in order. What is zero belongs to none.
+    """Yield the non-zero blocks of a file's first *size* bytes, feeding all data to *checksums*.
 
-    Args:
-      checksums: Is given everything that is read.
-
-    Raises:
-      EOFError: the file is shorter.
-      OSError: it cannot be read.
+    Raises EOFError if the file is shorter, or OSError.
     """
     view = memoryview(bytearray(_WINDOW_BYTES))
     for begin, end in extents(descriptor, 0, size):
@@ -104,7 +96,7 @@ def blocks_of(
                 data = view[start:stop]
                 if checksums is not None:
                     checksums.add(at + start, data)
-                # A stretch of zeros need be neither looked for nor sent.
+                # All-zero blocks are neither looked up nor sent.
                 if not _ZEROS.startswith(data):
                     yield at + start, stop - start, sha256(data).digest()
                 start = stop

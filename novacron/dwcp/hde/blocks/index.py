@@ -1,10 +1,9 @@
-"""The index of one tenant: in which files of this node which blocks lie.
+"""A tenant's block index: an SQLite file that maps block digests to local files.
 
-An SQLite file. It holds only hints: the receiver reads the block and checks its SHA-256, so an
-index that is old, damaged or made up costs time and nothing else. That is also why eight bytes of the
-digest are enough here, and why a damaged index is thrown away without an error.
+Entries are only hints, since the receiver verifies each block's SHA-256. So eight bytes of the
+digest suffice, and a corrupt index is discarded without an error.
 
-Everything here blocks on the disk: call it in a worker thread. Several threads may use one index.
+Everything here blocks on the disk: call it in a worker thread. Indexes are thread-safe.
 """
 
 from __future__ import annotations
@@ -28,7 +27,7 @@ logger = logging.getLogger("novacron.dwcp.blocks")
 
 FORMAT: Final = 1
 CANDIDATES: Final = 4
-"""Locations returned for one block; more would only slow down an index that is full of copies."""
+"""Locations returned per block; more would only slow down an index with many duplicates."""
 _BUSY_SECONDS: Final = 5.0
 _SCHEMA: Final = """
 PRAGMA auto_vacuum = INCREMENTAL;
@@ -49,7 +48,7 @@ COMMIT;
 
 
 class IndexFacts(Record):
-    """``size_bytes`` is the size of the index, ``indexed_bytes`` that of the files."""
+    """Index statistics: ``size_bytes`` of the index, ``indexed_bytes`` of its files."""
 
     tenant: str
     files: int
@@ -59,7 +58,7 @@ class IndexFacts(Record):
 
 
 def file_name(tenant: str) -> str:
-    """The file name of a tenant's index; a hash, so that no tenant can name a path."""
+    """Return the file name of a tenant's index, hashed to prevent path injection."""
     return hashlib.sha256(b"novacron tenant" + tenant.encode()).hexdigest()[:32] + ".sqlite"
 
 
@@ -68,7 +67,7 @@ def _key(digest: bytes) -> int:
 
 
 class BlockIndex:
-    """Made by :func:`open_index`. Files are known by the number that :meth:`begin` returns."""
+    """An open block index; files are identified by the id that :meth:`begin_file` returns."""
 
     def __init__(self, path: Path, connection: sqlite3.Connection) -> None:
         self.path = path
@@ -84,7 +83,7 @@ class BlockIndex:
             self._connection.executemany(statement, rows)
 
     def find(self, digests: Sequence[bytes]) -> list[list[Location]]:
-        """For each digest, at most :data:`CANDIDATES` locations."""
+        """Return up to :data:`MAX_CANDIDATES` locations for each block digest."""
         statement = (
             "SELECT f.id, f.path, b.offset, b.size, f.size, f.mtime_ns, f.ctime_ns, f.inode FROM blocks b "
             f"JOIN files f ON f.id = b.file WHERE b.key = ? LIMIT {CANDIDATES}"
@@ -98,7 +97,7 @@ class BlockIndex:
         ]
 
     def knows(self, path: bytes, stamp: Stamp) -> bool:
-        """Whether this version of the file is fully indexed."""
+        """Return whether this version of the file is fully indexed."""
         statement = "SELECT size, mtime_ns, ctime_ns, inode FROM files WHERE path = ? AND whole"
         return stamp in self._rows(statement, path)
 
@@ -107,7 +106,7 @@ class BlockIndex:
         return not self._rows("SELECT 1 FROM blocks LIMIT 1")
 
     def begin(self, path: bytes, stamp: Stamp) -> int:
-        """Start indexing a file, replacing what was known of its path."""
+        """Start indexing a file, replacing any entry for its path; return its id."""
         with self._lock, self._connection:
             self.forget(file for (file,) in self._rows("SELECT id FROM files WHERE path = ?", path))
             cursor = self._connection.execute(
@@ -119,7 +118,7 @@ class BlockIndex:
             return cursor.lastrowid
 
     def add(self, file: int, blocks: Iterable[Block]) -> None:
-        """Add blocks of *file*, unless it was forgotten meanwhile."""
+        """Add blocks of *file* to the index, unless the file has been removed from it."""
         rows = [(_key(digest), file, offset, size) for offset, size, digest in blocks]
         count = "UPDATE files SET blocks = blocks + ? WHERE id = ?"
         with self._lock, self._connection as connection:
@@ -144,7 +143,7 @@ class BlockIndex:
         self._change("DELETE FROM blocks WHERE file = ? AND offset = ?", rows)
 
     def evict(self) -> bool:
-        """Forget the least recently used file; returns whether there was one."""
+        """Evict the least recently used file from the index; return whether there was one."""
         with self._lock:
             rows = self._rows("SELECT id FROM files ORDER BY used_at LIMIT 1")
             self.forget(file for (file,) in rows)
@@ -152,7 +151,7 @@ class BlockIndex:
         return bool(rows)
 
     def oldest(self) -> float:
-        """When the least recently used file was used; infinite if there is none."""
+        """Return the last use time of the least recently used file; infinity if empty."""
         [(used_at,)] = self._rows("SELECT min(used_at) FROM files")
         return float("inf") if used_at is None else float(used_at)
 
@@ -163,7 +162,7 @@ class BlockIndex:
         self._shrink()
 
     def _shrink(self) -> None:
-        """Give free pages back to the file system."""
+        """Return the index's free pages to the file system."""
         self._rows("PRAGMA incremental_vacuum")
         self._rows("PRAGMA wal_checkpoint(TRUNCATE)")
 
@@ -178,31 +177,29 @@ class BlockIndex:
         return IndexFacts(str(tenant), files, blocks or 0, self.size_bytes(), size or 0)
 
     def close(self) -> None:
-        """Harmless when repeated."""
+        """Close the index database. Idempotent."""
         with self._lock:
             self._connection.close()
 
 
 def open_index(directory: Path, tenant: str, *, sweep: bool = True) -> BlockIndex:
-    """The index of *tenant*, made where there is none. One that is damaged, or of another format or
-    way of cutting, is replaced by an empty one.
+    """Open or create a tenant's block index, replacing a corrupt or incompatible one.
 
     Args:
-      sweep: Forget half-indexed files. Only for the node: a command may run while it indexes.
+      sweep: Remove half-indexed files. Only the node may: a command can run while it indexes.
 
     Raises:
-      OSError: the directory cannot be used.
-      sqlite3.Error: nor can the file, for another reason than what is in it.
+      OSError, sqlite3.Error: the directory or the database is inaccessible.
     """
     path = directory / file_name(tenant)
     make_directory(directory)
     try:
         return _open(path, tenant, sweep)
     except (sqlite3.DatabaseError, ValueError) as exc:
-        # Its subclasses are about locks, memory and the like, not about what is in the file.
+        # Subclasses report locking, memory and similar errors, not corruption.
         if isinstance(exc, sqlite3.Error) and type(exc) is not sqlite3.DatabaseError:
             raise
-        logger.info("an index of blocks begins anew: %s", exc, extra={"path": str(path)})
+        logger.info("recreating a block index: %s", exc, extra={"path": str(path)})
         remove_index(path)
         return _open(path, tenant, sweep)
 
@@ -214,7 +211,7 @@ def _open(path: Path, tenant: str, sweep: bool) -> BlockIndex:
     )
     try:
         os.chmod(path, 0o600)
-        # NORMAL: a power cut may take the last transactions, never the file's soundness.
+        # NORMAL: a power cut may lose the last transactions, but cannot corrupt the file.
         connection.execute("PRAGMA synchronous = NORMAL")
         if connection.execute("SELECT count(*) FROM sqlite_master").fetchone()[0] == 0:
             connection.executescript(_SCHEMA)
@@ -223,7 +220,7 @@ def _open(path: Path, tenant: str, sweep: bool) -> BlockIndex:
         connection.execute("PRAGMA journal_mode = WAL").fetchone()
         found = dict(connection.execute("SELECT name, value FROM facts").fetchall())
         if found != facts:
-            raise ValueError("another version wrote it")
+            raise ValueError("unsupported index format")
         index = BlockIndex(path, connection)
         if sweep:
             parts = connection.execute("SELECT id FROM files WHERE NOT whole").fetchall()
@@ -235,13 +232,13 @@ def _open(path: Path, tenant: str, sweep: bool) -> BlockIndex:
 
 
 def remove_index(path: Path) -> None:
-    """Raises OSError: it is still there."""
+    """Delete an index database and its WAL files; raises OSError."""
     for end in ("", "-wal", "-shm"):
         path.with_name(path.name + end).unlink(missing_ok=True)
 
 
 def tenant_of(path: Path) -> str | None:
-    """The tenant whose index is at *path*; None if it cannot be read, or was renamed."""
+    """Return the tenant of the index at *path*; None if it is unreadable or was renamed."""
     try:
         connection = sqlite3.connect(f"file:{path}?mode=ro", uri=True, timeout=_BUSY_SECONDS)
         with contextlib.closing(connection):

@@ -22,39 +22,36 @@ from novacron.errors import DwcpError, UnavailableError
 from novacron.observe import Counter, Gauge
 
 if TYPE_CHECKING:
-    # SQLite takes 5 ms to import, and most nodes boot without anybody sending anything.
+    # SQLite takes 5 ms to import, and most boots do not need it.
     from novacron.dwcp.hde.blocks.index import BlockIndex, IndexFacts
 
 logger = logging.getLogger("novacron.dwcp.blocks")
 
 MAX_TENANTS: Final = 64
-"""Indexes that are kept; a further one replaces the least recently used."""
+"""Beyond this, the least recently used index is deleted."""
 MAX_QUEUE: Final = 256
-"""Files that may wait to be indexed. Further ones are skipped, which only slows a later transfer."""
+"""Files waiting to be indexed; further ones are skipped, which only slows a later transfer."""
 _ROW_BYTES: Final = 56
-"""Bytes of index for each block, measured: its row, the row by file, and slack in the trees."""
+"""The measured index size per block, including B-tree overhead."""
 _REST: Final = 1.0
-"""After a batch indexing rests as long as the batch took: at most half of one CPU, beside VMs."""
+"""Sleep time relative to each batch's run time, which caps indexing at half a CPU."""
 
 
-# No metric has the tenant as a label: that would tell every reader who the tenants are.
+# No tenant label: it would reveal tenant names to anyone who reads metrics.
 INDEXED: Final = Counter(
     "novacron_dwcp_blocks_indexed_total", "Blocks of received files that were indexed."
 )
-INDEX_BYTES: Final = Gauge(
-    "novacron_dwcp_block_index_bytes", "What the indexes of blocks take on disk."
-)
+INDEX_BYTES: Final = Gauge("novacron_dwcp_block_index_bytes", "Disk space used by block indexes.")
 
 
 class BlockIndexError(DwcpError, UnavailableError):
-    """A command cannot read or change the indexes. Transfers do without them instead."""
+    """A command cannot access the block indexes; transfers just skip deduplication."""
 
     code: ClassVar[str] = "dwcp.block_index"
 
 
 class BlockLibrary:
-    """The indexes in *directory*. *cut* is None if this node cannot cut files, and *why* says why.
-    *sweep*: as for :func:`~novacron.dwcp.hde.blocks.index.open_index`."""
+    """The block indexes in *directory*; if the chunker *cut* is None, *why* gives the reason."""
 
     def __init__(
         self,
@@ -79,7 +76,7 @@ class BlockLibrary:
         self._size_bytes = 0
         self._closed = False
         self.threads = trio.CapacityLimiter(2)
-        """Threads that read, cut and look up: more would only take CPUs from VMs and make disks seek."""
+        """Limits hashing threads; more would take CPUs from VMs and make disks seek."""
 
     @property
     def usable(self) -> bool:
@@ -90,8 +87,10 @@ class BlockLibrary:
 
     @contextmanager
     def index_of(self, tenant: str, *, make: bool = False) -> Iterator[BlockIndex | None]:
-        """In a thread: the tenant's index; None if it is unusable, or missing and *make* is false.
-        Transfers work without one, so an SQLite error only ends the ``with`` block, and is logged."""
+        """Yield a tenant's index, or None if it is unusable or missing without *create*. Blocks.
+
+        An SQLite error in the ``with`` block is logged and suppressed: transfers need no index.
+        """
         import sqlite3
 
         from novacron.dwcp.hde.blocks.index import remove_index
@@ -99,19 +98,19 @@ class BlockLibrary:
         try:
             index = self._open(tenant, make)
         except (OSError, sqlite3.Error) as exc:
-            logger.warning("the index of blocks cannot be used: %s", exc)
+            logger.warning("cannot open the block index: %s", exc)
             index = None
         try:
             yield index
         except sqlite3.Error as exc:
-            logger.warning("the index of blocks is given up: %s", exc)
+            logger.warning("closing the block index after an error: %s", exc)
             if index is None:
                 return
             with self._lock:
                 if self._indexes.get(tenant) is index:
                     del self._indexes[tenant]
                 index.close()
-            if type(exc) is sqlite3.DatabaseError:  # its subclasses say nothing about the file
+            if type(exc) is sqlite3.DatabaseError:  # subclasses do not imply corruption
                 with contextlib.suppress(OSError):
                     remove_index(index.path)
 
@@ -153,9 +152,9 @@ class BlockLibrary:
             try:
                 await self.index_file(tenant, path)
             except (OSError, EOFError) as exc:
-                logger.info("a file is not indexed: %s: %s", path, exc)
-            except Exception:  # one odd file must not end the indexing of all others
-                logger.exception("a file is not indexed: %s", path)
+                logger.info("cannot index %s: %s", path, exc)
+            except Exception:  # one bad file must not stop indexing
+                logger.exception("cannot index %s", path)
             self._waiting -= 1
 
     async def index_file(
@@ -168,16 +167,15 @@ class BlockLibrary:
         most: int | None = None,
         go_on: Callable[[], bool] = lambda: True,
     ) -> None:
-        """Index the file at the absolute *path* for *tenant*, unless it is indexed already.
+        """Index the file at the absolute *path* for *tenant*, unless it is already indexed.
 
         Args:
-          descriptor: The file, if the caller has it open; it stays open.
-          gently: Rest between batches.
-          most: Bytes to index; None: all.
-          go_on: Asked between batches.
+          descriptor: The file, if already open; it stays open.
+          throttle: Sleep between batches.
+          should_continue: Checked between batches.
 
         Raises:
-          OSError, EOFError: it cannot be read, or is no regular file.
+          OSError, EOFError: the file is unreadable or not a regular file.
         """
         batches = self._index_batches(tenant, path, descriptor, most)
         try:
@@ -200,13 +198,13 @@ class BlockLibrary:
     def _index_batches(
         self, tenant: str, path: str, descriptor: int | None, most: int | None
     ) -> Generator[int, None, None]:
-        """In threads: index one batch at each step, and yield its number of blocks."""
+        """Index a file one batch per step, yielding each batch's block count. Blocks."""
         with open_regular(path) if descriptor is None else Descriptor(os.dup(descriptor)) as file:
             stamp = Stamp.of(os.fstat(file.descriptor))
             if self.cut is None or stamp.size < self.settings.dedup_min_bytes:
                 return
             size = stamp.size if most is None else min(most, stamp.size)
-            # One file may take half of the room for all indexes.
+            # One file may use half of the total index size.
             max_blocks = max(MAX_BLOCKS, self.settings.index_max_bytes // 2 // _ROW_BYTES)
             blocks = islice(blocks_of(file.descriptor, size, self.cut), max_blocks)
             with self.index_of(tenant, make=True) as index:
@@ -216,13 +214,13 @@ class BlockLibrary:
                 while batch := take(blocks, BATCH_BLOCKS):
                     index.add(number, batch)
                     yield len(batch)
-                if Stamp.of(os.fstat(file.descriptor)) != stamp:  # a program writes to it
+                if Stamp.of(os.fstat(file.descriptor)) != stamp:  # modified while being indexed
                     index.forget([number])
                 elif size == stamp.size:
                     index.complete(number)
 
     def _bound(self) -> None:
-        """In a thread: evict the least recently used files until the indexes fit their limit."""
+        """Evict least recently used files until the indexes fit their size limit. Blocks."""
         import sqlite3
 
         try:
@@ -233,11 +231,11 @@ class BlockLibrary:
                         break
                 self._size_bytes = size
         except (OSError, sqlite3.Error) as exc:
-            logger.warning("the size of the indexes of blocks cannot be kept: %s", exc)
+            logger.warning("cannot enforce the size limit of the block indexes: %s", exc)
         INDEX_BYTES.set(self._size_bytes)
 
     def _measure(self) -> int:
-        """The size of all indexes. Opens them all, since any may have to shrink."""
+        """Open all block indexes and return their total size in bytes."""
         from novacron.dwcp.hde.blocks.index import open_index, tenant_of
 
         known = {index.path for index in self._indexes.values()}
@@ -246,7 +244,7 @@ class BlockLibrary:
                 self._indexes[tenant] = open_index(self._directory, tenant, sweep=self._sweep)
         return sum(index.size_bytes() for index in self._indexes.values())
 
-    # For people ------------------------------------------------------------------------------
+    # For commands ----------------------------------------------------------------------------
 
     @contextmanager
     def _all_indexes(self) -> Iterator[dict[str, BlockIndex]]:
@@ -258,18 +256,18 @@ class BlockLibrary:
                 yield self._indexes
         except (OSError, sqlite3.Error) as exc:
             raise BlockIndexError(
-                f"the indexes of blocks in {self._directory} cannot be used",
+                f"cannot use the block indexes in {self._directory}",
                 why=str(exc),
-                remedy="stop the node and delete them; what is sent next moves whole",
+                remedy="stop the node and delete the indexes; the next transfers will not be deduplicated",
             ) from exc
 
     def facts(self) -> list[IndexFacts]:
-        """In a thread: the figures of each index. Raises BlockIndexError."""
+        """Return the statistics of each block index. Blocks; raises BlockIndexError."""
         with self._all_indexes() as indexes:
             return [index.facts() for index in indexes.values()]
 
     def clear(self, tenant: str | None) -> None:
-        """In a thread: forget everything of *tenant*, or of all. Raises BlockIndexError."""
+        """Empty the block index of *tenant*, or all if None. Blocks; raises BlockIndexError."""
         with self._all_indexes() as indexes:
             for name, index in indexes.items():
                 if tenant in (None, name):
@@ -288,7 +286,7 @@ class BlockLibrary:
         }
 
     def close(self) -> None:
-        """In a thread, when :meth:`run` is over. Harmless when repeated."""
+        """Close all block indexes after :meth:`run` has ended. Blocks; idempotent."""
         with self._lock:
             self._closed = True
             for index in self._indexes.values():

@@ -1,8 +1,7 @@
-"""The tenant of a received file, marked in an extended attribute unless it is the default tenant.
+"""Labels a received file with its tenant in an extended attribute, except the default tenant.
 
-Indexes keep tenants apart by their names. The mark keeps them apart also where one overwrites what
-another has received, which is looked at without an index, and where a file came in the place of one
-that was indexed.
+Indexes are per tenant. The label also isolates tenants when one overwrites another's file, which is
+read without an index, or when an indexed file is replaced.
 """
 
 from __future__ import annotations
@@ -19,23 +18,22 @@ _NO_MARKS: Final = frozenset({errno.ENOTSUP, errno.EOPNOTSUPP, errno.EPERM})
 
 
 def mark(descriptor: int, tenant: str) -> None:
-    """The file is *tenant*'s from now on. Where the file system takes no marks it stays without."""
+    """Label a file as owned by *tenant*, if the file system supports extended attributes."""
     with contextlib.suppress(OSError):
         os.setxattr(descriptor, _MARK, mark_of(tenant))
 
 
 def mark_of(tenant: str) -> bytes:
-    """The mark of *tenant*: a hash, so that it reveals no name."""
+    """Return the label of *tenant*: a hash, so that it does not reveal the name."""
     return hashlib.sha256(b"novacron tenant mark" + tenant.encode()).hexdigest()[:32].encode()
 
 
 def is_of(descriptor: int, tenant: str, *, default: str, indexed: bool) -> bool:
-    """Whether *tenant* may learn what is in a file.
+    """Return whether a file belongs to *tenant*, which may then read its content.
 
     Args:
-      default: The tenant of files without a mark.
-      indexed: It was indexed for *tenant*, which is what is left to go by where the file system
-        takes no marks.
+      default: The tenant of unlabelled files.
+      indexed: The file is in *tenant*'s index; decides if extended attributes are unsupported.
     """
     try:
         return os.getxattr(descriptor, _MARK) == mark_of(tenant)
