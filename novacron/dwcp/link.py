@@ -38,11 +38,11 @@ class Traffic(enum.IntEnum):
 
 
 class Coding(Record):
-    """How an object is encoded on its way. A link that cannot encode sends it as it is."""
+    """How an object is compressed in transit; a link without codecs ignores it."""
 
     policy: str = "adaptive"
-    """``adaptive``: for each chunk what gets it over soonest. ``fixed``: *codec* at *level*, where
-    that makes a chunk smaller. ``off``: as it is; not even zeros are looked for, but for holes."""
+    """``adaptive``: the fastest codec per chunk. ``fixed``: *codec* at *level* if it shrinks the
+    chunk. ``off``: no compression and no zero detection, except for holes."""
     codec: str = "zstd"
     """``raw``, ``lz4`` or ``zstd``."""
     level: int = 3
@@ -56,8 +56,8 @@ PLAIN: Final = Coding("off")
 
 
 class Base(Record):
-    """An earlier version that the receiver holds, so that only the difference is sent. Both ends give it
-    the same *id*. A chunk whose base turns out to differ is sent whole.
+    """The basis for delta encoding: an earlier version that the receiver has. Both ends use the
+    same *id*. A chunk whose base turns out to differ is sent whole.
 
     Give a descriptor or memory of the object's size, which may be the target itself. For a source,
     *held* may instead list the ranges that the receiver has; it has zeros elsewhere.
@@ -68,7 +68,7 @@ class Base(Record):
     fd: int | None = None
     memory: Any = None
     held: Sequence[tuple[int, int]] = ()
-    """Offset and size of each part, in order, apart."""
+    """The (offset, size) of each range, ordered and disjoint."""
 
 
 class Source(Record):
@@ -79,17 +79,16 @@ class Source(Record):
     """
 
     size: int
-    """Bytes."""
     fd: int | None = None
     memory: Any = None
     """An object with the buffer protocol, of at least *size* bytes, C-contiguous."""
     sparse: bool = False
-    """Look for holes (``SEEK_DATA``) and keep them."""
+    """Detect holes (``SEEK_DATA``) and preserve them."""
     stable: bool = False
-    """Memory that does not change meanwhile may be sent from where it lies, without a copy. Memory
-    that does change although this is set fails its checksum and ends the stream; the target stays right."""
+    """The memory does not change, so it may be sent without a copy. If it does change, the checksum
+    fails and the stream ends; the target is not corrupted."""
     coding: Coding | None = None
-    """None: off."""
+    """None disables compression."""
     base: Base | None = None
 
 
@@ -100,42 +99,42 @@ class Target(Record):
     fd: int | None = None
     memory: Any = None
     sparse: bool = False
-    """The target reads as zero where nothing was written: blocks of zeros are not written."""
+    """The target is already zeroed, so all-zero blocks are not written."""
     base: Base | None = None
 
 
 class Have(Record):
-    """The chunks of an object that the receiver holds already."""
+    """The chunks of an object that the receiver already has."""
 
     bits: bytes
     """Bit ``i`` of byte ``i // 8``, least significant first, for chunk ``i``."""
     leaves: array[int]
-    """``array("I")``: the CRC-32 of each chunk of the object; only those of held ones mean anything."""
+    """``array("I")``: the CRC-32 of each chunk; valid only for chunks in *bits*."""
 
 
 class Progress(Record):
-    """How far an object or byte stream is. Bytes of content."""
+    """The progress of an object or byte stream, in content bytes."""
 
     done_bytes: int
-    """Acknowledged or written; holes and what was there before included."""
+    """Acknowledged or written, including holes and data that was already present."""
     moved_bytes: int
     """The part of *done_bytes* that crossed the link."""
     zero_bytes: int
     """The part of *done_bytes* that was holes."""
     resent_bytes: int
-    """Sent more than once, because a stream died or was too slow."""
+    """Retransmitted because a stream was lost or too slow."""
     done_chunks: int
     chunks: int
 
 
 class StreamStatistics(Record):
-    """One connection of a link. Times in microseconds, rates in bytes a second."""
+    """Lifetime statistics of one connection; times in microseconds, rates in bytes per second."""
 
     id: int
     state: str
     """``greeting``, ``open`` or ``retiring``."""
     mover: str
-    """The transport, under the name that answers of the API give it."""
+    """The transport; named ``mover`` as in the API."""
     sent_bytes: int
     received_bytes: int
     wire_sent_bytes: int
@@ -145,37 +144,37 @@ class StreamStatistics(Record):
     rttvar_us: int = 0
     min_rtt_us: int = 0
     base_rtt_us: int = 0
-    """The way without queues, as of the last ten seconds; known to BBR only, else 0."""
+    """BBR's minimum RTT over the last ten seconds; 0 without BBR."""
     snd_cwnd: int = 0
     snd_mss: int = 0
     unsent_bytes: int = 0
     total_retrans: int = 0
     segments_out: int = 0
-    """With data, repeated ones included; of the connection's life, as all counters here."""
+    """Data segments, including retransmissions."""
     needless_retrans: int = 0
-    """Repeated although the other end had them already."""
+    """Spurious retransmissions."""
     delivered: int = 0
     delivered_ce: int = 0
     ecn: bool = False
     app_limited: bool = False
     acked_bytes: int = 0
-    """By the other side's kernel, of everything sent on it."""
+    """Bytes acknowledged by TCP."""
     delivery_rate: int = 0
     pacing_rate: int = 0
     busy_us: int = 0
     rwnd_limited_us: int = 0
     sndbuf_limited_us: int = 0
     congestion: str = ""
-    """Congestion control as the kernel names it; empty where it is not TCP or not known."""
+    """The kernel's name of the congestion control; empty if unknown or not TCP."""
     epoch: int = 0
-    """How often the sending key was replaced."""
+    """The number of send key updates."""
 
 
 class LinkCounters(Record):
     """Totals of a link since it was opened; all but the last two only grow."""
 
     sent_bytes: int = 0
-    """Content acknowledged by the other side."""
+    """Content acknowledged by the peer."""
     received_bytes: int = 0
     wire_sent_bytes: int = 0
     wire_received_bytes: int = 0
@@ -185,13 +184,13 @@ class LinkCounters(Record):
     hedged_chunks: int = 0
     """Repeated on a second stream because the first was slow."""
     bad_frames: int = 0
-    """Refused by tag, checksum or rule; each ended its stream."""
+    """Rejected for a bad tag, checksum or protocol violation; each closes its stream."""
     limited_ns: int = 0
-    """Streams were ready and a rate limit held them."""
+    """Stream time blocked by a rate limit."""
     starved_ns: int = 0
-    """Streams were ready and there was nothing to send."""
+    """Stream time with nothing to send."""
     window_ns: int = 0
-    """Streams were ready and the receiver's window was full."""
+    """Stream time blocked by the receive window."""
     rekeys: int = 0
     in_flight_bytes: int = 0
     streams: int = 0
@@ -203,14 +202,14 @@ class LinkStatistics(Record):
 
 
 class Transmission(Protocol):
-    """An object or a byte stream on its way, seen from one end. Close it with :meth:`aclose`."""
+    """One end of an object or byte stream in transit; close it with :meth:`aclose`."""
 
     async def wait(self) -> None:
-        """Return when everything was acknowledged (sender) or written (receiver).
+        """Wait until all data is acknowledged (sender) or written (receiver).
 
         Raises:
-          ObjectRefusedError: the other side could not write it, or does not know it.
-          SourceReadError, TargetWriteError: this side could not.
+          ObjectRefusedError: the peer cannot write the object or does not expect it.
+          SourceReadError, TargetWriteError: local I/O failed.
           LinkLostError: the link ended.
         """
         ...
@@ -218,62 +217,65 @@ class Transmission(Protocol):
     def progress(self) -> Progress: ...
 
     def coding(self) -> CodingReport:
-        """How it was encoded so far, or, of what is received, decoded. Objects only."""
+        """Return the object's compression statistics so far; not for byte streams."""
         ...
 
     def pause(self, paused: bool) -> None:
-        """Stop starting new pieces (sender's end); those under way still arrive."""
+        """Pause or resume sending; chunks in flight still arrive."""
         ...
 
     def limit(self, bytes_per_second: int) -> None:
-        """0: no limit."""
+        """Set this transmission's rate limit; 0 for none."""
         ...
 
     def prioritise(self, priority: int) -> None:
-        """Change the :class:`Traffic` class. Objects of one class take turns."""
+        """Change the :class:`Traffic` class; objects in one class are served round-robin."""
         ...
 
     def bitmap(self) -> bytes:
-        """The chunks that are done, as :attr:`Have.bits`. Objects only. For an incomplete incoming
-        object, this and :meth:`leaves` still answer after it was closed."""
+        """Return the bitmap of an object's completed chunks, in the format of :attr:`Have.bits`.
+
+        For an incomplete incoming object, this and :meth:`leaves` still work after closing.
+        """
         ...
 
     def leaves(self, first: int, count: int) -> array[int]:
-        """CRC-32 of chunks *first* to *first + count - 1*, an ``array("I")``. Objects only."""
+        """Return the CRC-32s of *count* chunks of an object, starting at *first*."""
         ...
 
     async def aclose(self) -> None:
-        """Abort what is not finished. When this returns, also when cancelled, nothing touches the
-        descriptor or memory any more. Harmless when repeated."""
+        """Abort the transmission if unfinished and release its descriptor or memory.
+
+        Idempotent, and completes even when cancelled.
+        """
         ...
 
 
 class Link(Protocol):
-    """Both ends may send and receive, many objects and byte streams at once.
+    """A bidirectional link to a peer that carries many objects and byte streams at once.
 
-    ``number`` is chosen by the sending end, unique on the link among those under way in that
-    direction, from 1; ``generation`` counts attempts at the same object. The receiving end calls
-    first.
+    The sender chooses ``number``: from 1, and unique among those active in its direction.
+    ``generation`` counts attempts at the same object. The receiving end must be set up first.
     """
 
     @property
     def peer(self) -> str:
-        """Id of the node at the other end."""
+        """The peer's node id."""
         ...
 
     @property
     def link_id(self) -> bytes:
-        """16 bytes that both ends know it by."""
+        """The link's 16-byte id, the same at both ends."""
         ...
 
     @property
     def protocol(self) -> int:
-        """3, or 1 for the fall-back."""
+        """The protocol version: 3, or 1 for the fallback."""
         ...
 
     @property
     def transport(self) -> str:
-        """``tcp``, ``rdma`` or ``tls``."""
+        """The link's transport: ``tcp``, ``rdma`` or ``tls``."""
         ...
 
     @property
@@ -298,11 +300,7 @@ class Link(Protocol):
         limit_bps: int = 0,
         have: Have | None = None,
     ) -> Transmission:
-        """Start to send.
-
-        Raises:
-          LinkLostError: the link has ended.
-        """
+        """Start sending an object; raise LinkLostError if the link has ended."""
         ...
 
     def receive_object(
@@ -318,33 +316,36 @@ class Link(Protocol):
     def send_pipe(
         self, number: int, fd: int, *, chunk_bytes: int, priority: int = 0, window_bytes: int
     ) -> Transmission:
-        """Send what can be read from *fd*, a stream socket or pipe, up to its end. The descriptor
-        is duplicated and made non-blocking; the caller may close its own at once."""
+        """Send the data read from socket or pipe *fd* until EOF, as a byte stream.
+
+        The descriptor is duplicated and made non-blocking; the caller may close its own.
+        """
         ...
 
     def receive_pipe(self, number: int, fd: int, *, window_bytes: int) -> Transmission:
-        """Write what comes to *fd*, in order. A socket is shut down for writing after the last
-        byte. *window_bytes* is the sender's as well."""
+        """Receive a byte stream into *fd*, shutting a socket down for writing at EOF.
+
+        *window_bytes* must equal the sender's.
+        """
         ...
 
     def limit(self, bytes_per_second: int) -> None:
-        """Limit everything that this end sends; 0: no limit."""
+        """Set the rate limit for everything that this end sends; 0 for none."""
         ...
 
     def statistics(self) -> LinkStatistics: ...
 
     async def wait_ended(self) -> DwcpError:
-        """Return when the link is over, with the reason."""
+        """Wait until the link ends, and return the reason."""
         ...
 
     async def aclose(self) -> None:
-        """End it. What moves on it fails with LinkLostError. Harmless when repeated."""
+        """Close the link; active transmissions fail with LinkLostError. Idempotent."""
         ...
 
 
 MAX_CHUNKS: Final = 1 << 26
-"""Chunks in one file: 64 TiB by default. Both ends keep some bytes for each, and a sparse file may
-say that it is a million times larger than its disk."""
+"""Per file (64 TiB by default); bounds per-chunk memory for huge sparse files."""
 
 
 def chunk_count(size: int, chunk_bytes: int) -> int:
@@ -352,7 +353,7 @@ def chunk_count(size: int, chunk_bytes: int) -> int:
 
 
 def fault_of_size(size: int, chunk_bytes: int) -> str:
-    """Why no file of *size* bytes can be moved in such chunks; empty where one can."""
+    """Return why a file of *size* bytes is too large to transfer, or "" if it is not."""
     if chunk_count(size, chunk_bytes) <= MAX_CHUNKS:
         return ""
-    return f"it is {size} bytes with its holes, and {MAX_CHUNKS * chunk_bytes} are the most"
+    return f"the file is {size} bytes including holes, and the limit is {MAX_CHUNKS * chunk_bytes}"

@@ -1,8 +1,7 @@
-"""Control messages: what two nodes tell each other about links and transfers.
+"""Encodes and validates the control messages of links and transfers.
 
-They are the bodies of requests and responses on the peer session, msgpack maps with the declared
-keys. A message class declares one check for each field; nothing that fails one gets further than
-:func:`unpack`. Keys that only a newer release has are left out there.
+Messages are msgpack maps in peer session requests and responses. A message class declares one check
+per field; :func:`unpack` rejects failures and ignores keys from newer releases.
 """
 
 from __future__ import annotations
@@ -19,11 +18,11 @@ MAX_BODY_BYTES: Final = 512 * 1024
 """Half of the smallest default frame: room for the envelope, and for a peer that allows less."""
 
 Check = Callable[[Any], str]
-"""Says what is wrong with a value, or nothing."""
+"""Returns why a value is invalid, or ""."""
 
 
 class Message(Record):
-    """A control message; subclasses name their fields and, in :attr:`checks`, what each must be."""
+    """A control message; subclasses declare their fields and a validator each in :attr:`checks`."""
 
     checks: ClassVar[Mapping[str, Check]] = {}
 
@@ -32,7 +31,7 @@ M = TypeVar("M", bound=Message)
 
 
 def pack(message: Message) -> bytes:
-    """Raises MessageError: a field is not what it has to be; our own bug, or a limit."""
+    """Validate and serialise a message; raise MessageError if it is invalid or too large."""
     body = to_wire(message)
     try:
         data = encode_payload(body)
@@ -41,13 +40,13 @@ def pack(message: Message) -> bytes:
     if len(data) > MAX_BODY_BYTES:
         raise MessageError(
             f"cannot send {type(message).__name__}",
-            why=f"it is {len(data)} bytes, and {MAX_BODY_BYTES} are the most",
+            why=f"the message is {len(data)} bytes, and the limit is {MAX_BODY_BYTES}",
         )
     return data
 
 
 def to_wire(message: Message) -> dict[str, Any]:
-    """The map of *message*, checked; nested messages as maps."""
+    """Validate a message and convert it to a map, including nested messages."""
     kind = type(message)
     body: dict[str, Any] = {}
     for name, value in message._asdict().items():
@@ -70,37 +69,32 @@ def _plain(value: Any) -> Any:
 
 
 def unpack(kind: type[M], body: bytes) -> M:
-    """The message in *body*.
-
-    Raises:
-      MessageError: it is not one of that kind.
-    """
+    """Parse and validate a message of type *kind*; raise MessageError if it is invalid."""
     if len(body) > MAX_BODY_BYTES:
         raise MessageError(
-            f"a peer sent a bad {kind.__name__}", why=f"it is larger than {MAX_BODY_BYTES} bytes"
+            f"the peer sent an invalid {kind.__name__} message",
+            why=f"the message is larger than {MAX_BODY_BYTES} bytes",
         )
     try:
         value = decode_payload(body)
     except ViolationError as exc:
-        raise MessageError(f"a peer sent a bad {kind.__name__}", why=str(exc)) from exc
+        raise MessageError(
+            f"the peer sent an invalid {kind.__name__} message", why=str(exc)
+        ) from exc
     return from_wire(kind, value)
 
 
 def from_wire(kind: type[M], value: Any) -> M:
-    """The message of a map.
-
-    Raises:
-      MessageError: it is not one of that kind.
-    """
+    """Build a message of type *kind* from a map; raise MessageError if it is invalid."""
     fault = fault_of(kind, value)
     if fault:
-        raise MessageError(f"a peer sent a bad {kind.__name__}", why=fault)
+        raise MessageError(f"the peer sent an invalid {kind.__name__} message", why=fault)
     return kind._read(value)
 
 
 def fault_of(kind: type[Message], value: Any) -> str:
     if type(value) is not dict:
-        return "it is no map"
+        return "the value is not a map"
     if missing := sorted(kind.checks.keys() - value.keys()):
         return f"{missing[0]} is missing"
     for name, check in kind.checks.items():
@@ -172,6 +166,6 @@ def list_of(inner: Check, max_items: int, min_items: int = 0) -> Check:
 def nested(kind: type[Message]) -> Check:
     def check(value: Any) -> str:
         fault = fault_of(kind, value)
-        return f"is bad: {fault}" if fault else ""
+        return f"is invalid: {fault}" if fault else ""
 
     return check

@@ -1,10 +1,9 @@
-"""Small messages, encoded with a dictionary that both nodes hold.
+"""Compresses small messages with a zstd dictionary that both nodes have.
 
-A message of a hundred bytes has nothing to refer back to, so a codec alone makes it larger. What
-messages have in common (keys, their order, beginnings of paths) is in a trained dictionary.
+A 100-byte message has no history to match against, so it needs a trained dictionary to shrink.
 
-Not for secrets beside what an attacker chooses: the size of what is encoded tells how alike the two
-are. These messages hold file names, sizes and hashes.
+Never use it for secrets next to attacker-chosen data: the compressed size leaks their similarity.
+These messages hold only file names, sizes and hashes.
 """
 
 from __future__ import annotations
@@ -27,24 +26,23 @@ if TYPE_CHECKING:
     import zstandard
 
 MARK: Final = 0xC1
-"""First byte of an encoded message. The one byte that msgpack never begins with, nor holds."""
+"""The first byte of a compressed message; msgpack never uses it as a type byte."""
 FORMAT: Final = 1
 HEADER: Final = struct.Struct(">BBH")
-"""Mark, format, id of the dictionary."""
+"""Marker, format and dictionary id."""
 FRAME_MAGIC: Final = b"\x28\xb5\x2f\xfd"
-"""What a zstd frame begins with; the header stands in its place."""
+"""The zstd frame magic, which the header replaces on the wire."""
 MIN_BYTES: Final = 48
-"""Shorter ones are not tried: a header and a frame's own take ten."""
+"""Shorter messages are not compressed: the headers alone take ten bytes."""
 MAX_BYTES: Final = 1024 * 1024
 MAX_RATIO: Final = 1024
-"""A message that would become smaller than this goes as it is. So nobody can make a node hold more
-than this many bytes for one that was sent."""
+"""Guards against decompression bombs; a message that compresses further is sent raw."""
 LEVEL: Final = 6
-"""5 % fewer bytes than 3 on the shipped samples, 6 us instead of 3 for a message; 9 gains nothing."""
+"""5 % smaller than level 3 on the bundled samples (6 us instead of 3); level 9 gains nothing."""
 
 
 class _Pair:
-    """Contexts for one dictionary. Not for several threads at once."""
+    """The zstd compressor and decompressor for one dictionary; not thread-safe."""
 
     def __init__(self, module: Any, dictionary: Dictionary) -> None:
         self.dictionary = dictionary
@@ -62,25 +60,22 @@ class _Pair:
 
 
 class MessageCodec:
-    """Encodes and decodes on one thread. Until :meth:`load` was called it holds no dictionary.
+    """Compresses and decompresses messages; not thread-safe, and empty until :meth:`load`.
 
-    Args:
-      retrained: ``dwcp.hde.dictionary``, the file of an operator's dictionary.
+    *retrained* is the operator's dictionary file, ``dwcp.hde.dictionary``.
     """
 
     def __init__(self, retrained: str | None = None) -> None:
         self.retrained = retrained
         self.faults: list[NovaCronError] = []
-        """Why dictionaries that should be there are not."""
+        """The errors of dictionaries that failed to load."""
         self._pairs: dict[int, _Pair] = {}
         self._module: Any = None
         self._retrained_digest: bytes | None = None
         self.loaded = False
-        """Whether all that can be used is held."""
 
     def load(self) -> None:
-        """Read the dictionaries. Blocks on the disk, and imports zstandard, so call it in a thread;
-        harmless when repeated. What cannot be used is done without; :attr:`faults` say why."""
+        """Load the dictionaries, recording failures in :attr:`faults`. Blocks; idempotent."""
         if not self.loaded:
             self._read()
             self.loaded = True
@@ -91,9 +86,9 @@ class MessageCodec:
         except ImportError as exc:
             self.faults.append(
                 DictionaryError(
-                    "messages are not encoded",
-                    why=f"the package zstandard cannot be imported: {exc}",
-                    remedy="install it beside novacron",
+                    "message compression is disabled",
+                    why=f"cannot import the zstandard package: {exc}",
+                    remedy="install zstandard in novacron's Python environment",
                 )
             )
             return
@@ -109,7 +104,7 @@ class MessageCodec:
                 self.faults.append(exc)
 
     def retrained_has_changed(self) -> bool:
-        """Whether the operator's file holds another dictionary than was loaded. Blocks on the disk."""
+        """Return whether the operator's dictionary file changed since it was loaded. Blocks."""
         if not self.loaded or self._module is None:
             return False
         return self._digest_on_disk() != self._retrained_digest
@@ -121,23 +116,19 @@ class MessageCodec:
             return None
 
     def add(self, found: Dictionary) -> None:
-        """Hold *found* as well. After :meth:`load`.
-
-        Raises:
-          DictionaryError: zstd does not take it, or zstandard is missing.
-        """
+        """Add a dictionary after :meth:`load`; raise DictionaryError if zstd cannot use it."""
         if self._module is None:
-            raise DictionaryError("dictionaries cannot be used", why="zstandard is missing")
+            raise DictionaryError("cannot use compression dictionaries", why="zstandard is missing")
         try:
             self._pairs[found.id] = _Pair(self._module, found)
         except self._module.ZstdError as exc:
             raise DictionaryError(
-                f"cannot use the dictionary {found.path} for messages", why=str(exc)
+                f"cannot use the message dictionary {found.path}", why=str(exc)
             ) from exc
 
     @property
     def library(self) -> str:
-        """Version of zstd that messages are encoded with; empty where there is none."""
+        """The zstd version in use; empty if zstd is unavailable."""
         if self._module is None:
             return ""
         return ".".join(map(str, self._module.ZSTD_VERSION))
@@ -147,14 +138,15 @@ class MessageCodec:
         return [pair.dictionary for pair in self._pairs.values()]
 
     def common(self, held: Mapping[int, bytes]) -> int:
-        """The id of the best dictionary that is here and in *held* (id to SHA-256); 0 for none. Both
-        ends come to the same one: an operator's before the package's, then the newest."""
+        """Return the id of the best dictionary shared with *held* (id to SHA-256), or 0.
+
+        Both ends choose alike: an operator's dictionary first, then the newest bundled one.
+        """
         shared = [id for id, pair in self._pairs.items() if held.get(id) == pair.dictionary.digest]
         return max(shared, default=0)
 
     def encode(self, message: bytes, dictionary: int) -> bytes:
-        """*message* as it goes to a node that holds *dictionary*; 0 for one that holds none. What
-        would not become smaller goes as it is."""
+        """Compress *message* with *dictionary*; return it unchanged if that is 0 or does not help."""
         pair = self._pairs.get(dictionary)
         if pair is None or not MIN_BYTES <= len(message) <= MAX_BYTES:
             return message
@@ -164,38 +156,37 @@ class MessageCodec:
         return coded
 
     def decode(self, body: bytes) -> bytes:
-        """The message of what another node sent; one that was not encoded is returned as it is.
+        """Decompress a peer's message, checking its size first; return a raw one unchanged.
 
         Raises:
-          CodedMessageError: it is encoded, and not what it says it is; or with a dictionary that
-            is not here. Nothing of the size it declares was allocated before that was checked.
+          CodedMessageError: the message is invalid or uses an unknown dictionary.
         """
         if not is_encoded(body):
             return body
         if len(body) < HEADER.size:
-            raise _bad(f"it ends after {len(body)} bytes, within its header")
+            raise _bad(f"the header is truncated after {len(body)} bytes")
         _, format, dictionary = HEADER.unpack_from(body)
         if format != FORMAT:
-            raise _bad(f"its format is {format}, and this node reads {FORMAT}")
+            raise _bad(f"unsupported format {format}, expected {FORMAT}")
         pair = self._pairs.get(dictionary)
         if pair is None:
-            raise _bad(f"this node holds no dictionary {dictionary}")
+            raise _bad(f"unknown dictionary {dictionary}")
         frame = FRAME_MAGIC + body[HEADER.size :]
         try:
             declared = self._module.get_frame_parameters(frame)
         except self._module.ZstdError as exc:
-            raise _bad(f"its frame has no header: {exc}") from exc
+            raise _bad(f"invalid zstd frame header: {exc}") from exc
         size = declared.content_size
         if size == self._module.CONTENTSIZE_UNKNOWN:
-            raise _bad("it does not say how large it is")
+            raise _bad("the frame does not declare its content size")
         if size > MAX_BYTES:
-            raise _bad(f"it declares {size} bytes, and {MAX_BYTES} are the most")
+            raise _bad(f"the declared size of {size} bytes exceeds the limit of {MAX_BYTES}")
         if size > MAX_RATIO * len(body):
             raise _bad(
-                f"it declares {size} bytes in {len(body)}, more than {MAX_RATIO} times as many"
+                f"expanding {len(body)} bytes to {size} exceeds the ratio limit of {MAX_RATIO}"
             )
         if declared.dict_id or declared.window_size > MAX_BYTES:
-            raise _bad("it asks for another dictionary or for more memory than a message may")
+            raise _bad("the frame requires another dictionary or too large a window")
         try:
             message = pair.decompressor.decompress(
                 frame, max_output_size=size, allow_extra_data=False
@@ -203,7 +194,7 @@ class MessageCodec:
         except (self._module.ZstdError, ValueError) as exc:
             raise _bad(str(exc)) from exc
         if len(message) != size:
-            raise _bad(f"it declares {size} bytes and has {len(message)}")
+            raise _bad(f"the frame declares {size} bytes but contains {len(message)}")
         return message
 
 
@@ -212,4 +203,4 @@ def is_encoded(body: bytes) -> bool:
 
 
 def _bad(why: str) -> CodedMessageError:
-    return CodedMessageError("a peer sent a badly encoded message", why=why)
+    return CodedMessageError("the peer sent an invalid compressed message", why=why)

@@ -1,4 +1,4 @@
-"""The codecs and dictionaries on this host, for ``novacron hde show``. Does not ask the node."""
+"""Lists this host's codecs and dictionaries for ``novacron hde show``, without the node."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from novacron.errors import NativeError
 
 
 def overview(settings: HdeSettings) -> dict[str, Any]:
-    """Blocks on the disk."""
+    """Return this host's codecs, message dictionaries and HDE settings. Blocks."""
     codec = MessageCodec(settings.dictionary)
     codec.load()
     return {
@@ -28,7 +28,7 @@ def overview(settings: HdeSettings) -> dict[str, Any]:
 
 
 def codecs() -> list[dict[str, str]]:
-    """Of chunks: those of the engine, and the library of each."""
+    """Return the engine's chunk codecs with their library versions."""
     try:
         return [
             {"codec": name, "version": hde.version(name), "why": hde.missing(name)}

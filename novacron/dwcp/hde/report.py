@@ -10,20 +10,20 @@ from novacron.record import Record
 R = TypeVar("R", bound=Record)
 
 RUNGS: Final = ("raw", "lz4", "zstd -5", "zstd 1", "zstd 3", "zstd 6", "zstd 9")
-"""The ladder of codecs, by the engine's number (``native/include/nc_hde.h``)."""
+"""The codec levels, indexed by the engine's number (``native/include/nc_hde.h``)."""
 REASONS: Final = (
-    "nothing was known of the link yet",
-    "the link is what bounds: fewer bytes are faster",
-    "the link's queue ran dry: less work is faster",
-    "the content is another one",
-    "the CPU that encoding may use was used up",
+    "the link's bandwidth was not known yet",
+    "the link is the bottleneck: compressing more is faster",
+    "the link's queue ran empty: compressing less is faster",
+    "the type of content changed",
+    "the CPU budget for compression was exhausted",
 )
-"""By the engine's number."""
+"""Indexed by the engine's number."""
 MAX_DECISIONS: Final = 32
 
 
 class Coded(Record):
-    """What one way of encoding was used for. Bytes of content, and what they were on the wire."""
+    """The chunks, content bytes and wire bytes of one encoding."""
 
     chunks: int = 0
     bytes: int = 0
@@ -38,24 +38,24 @@ class Coded(Record):
 
 
 class StageSeconds(Record):
-    """CPU seconds by stage, of the engine's threads."""
+    """CPU seconds of the engine's threads, by stage."""
 
     read: float = 0.0
-    """Reading the source and checking it."""
+    """Reading and checksumming the source."""
     zero: float = 0.0
     sample: float = 0.0
     delta: float = 0.0
     encode: float = 0.0
     seal: float = 0.0
     decode: float = 0.0
-    """At the receiver: codec, difference and checksum."""
+    """At the receiver: decompression, delta decoding and checksum."""
 
     def plus(self, other: StageSeconds) -> StageSeconds:
         return StageSeconds(*(mine + its for mine, its in zip(self, other, strict=True)))
 
 
 class Decision(Record):
-    """The codec changed."""
+    """A change of codec during a transfer."""
 
     at: float
     """Seconds since the epoch."""
@@ -63,32 +63,32 @@ class Decision(Record):
     after: str
     why: str
     link_bps: int
-    """What the link was believed to take, in bytes a second."""
+    """The estimated link bandwidth, in bytes per second."""
     encode_bps: int
-    """What one thread encodes with the new codec, in bytes a second; 0 for raw."""
+    """One thread's throughput with the new codec, in bytes per second; 0 for raw."""
     ratio: float
-    """Content for each byte on the wire, with the new codec."""
+    """The compression ratio of the new codec."""
 
 
 WAYS: Final = ("zero", "raw", "lz4", "zstd", "delta")
-"""The fields of a report that are a :class:`Coded`, in their order."""
+"""The report's :class:`Coded` fields, in order."""
 
 
 class CodingReport(Record):
     zero: Coded = Coded()
-    """Nothing but zeros: no bytes were sent for them."""
+    """All-zero chunks, which are not sent."""
     raw: Coded = Coded()
     lz4: Coded = Coded()
     zstd: Coded = Coded()
     delta: Coded = Coded()
-    """Sent as the difference to what the receiver had; among the three above as well."""
+    """Chunks sent as deltas; also counted under their codec above."""
     refused_bases: int = 0
-    """Chunks that were sent whole in the end, since the receiver had something else."""
+    """Chunks resent in full because the receiver's base differed."""
     budget_chunks: int = 0
-    """Chunks that no codec was used on because the CPU for that was used up."""
+    """Chunks sent uncompressed because the CPU budget was exhausted."""
     cpu_seconds: StageSeconds = StageSeconds()
     decisions: tuple[Decision, ...] = ()
-    """The last of them, oldest first."""
+    """The most recent codec changes, oldest first."""
 
     @property
     def bytes(self) -> int:
@@ -97,7 +97,7 @@ class CodingReport(Record):
 
     @property
     def wire_bytes(self) -> int:
-        """What the content became: without headers, and with what was sent again."""
+        """The encoded size, excluding headers and including retransmissions."""
         return self.raw.wire_bytes + self.lz4.wire_bytes + self.zstd.wire_bytes
 
     def plus(self, other: CodingReport) -> CodingReport:
@@ -116,7 +116,7 @@ class CodingReport(Record):
 
     @property
     def ratio(self) -> float | None:
-        """Content for each byte it became, zeros left out; None where nothing was sent."""
+        """The compression ratio excluding zeros; None if nothing was sent."""
         return (self.bytes - self.zero.bytes) / self.wire_bytes if self.wire_bytes else None
 
     def as_json(self) -> dict[str, Any]:
@@ -135,11 +135,7 @@ class CodingReport(Record):
 
     @classmethod
     def of_json(cls, document: Mapping[str, Any]) -> CodingReport:
-        """What :meth:`as_json` made; of an empty one, nothing.
-
-        Raises:
-          ValueError: it is not that.
-        """
+        """Parse a report from :meth:`as_json` or an empty mapping; raise ValueError if invalid."""
         if not document:
             return NOTHING
         try:
@@ -153,21 +149,20 @@ class CodingReport(Record):
                 ),
             )
         except (KeyError, TypeError, AttributeError) as exc:
-            raise ValueError("it is no report of encoding") from exc
+            raise ValueError("invalid compression report") from exc
 
 
 NOTHING: Final = CodingReport()
-"""The report of something that was not encoded."""
 
 
 def _of(kind: type[R], values: Mapping[str, Any]) -> R:
-    """Raises KeyError, TypeError, ValueError: a field is missing, or not of its type."""
+    """Build a record from JSON values; raise KeyError, TypeError or ValueError if invalid."""
     found: dict[str, Any] = {}
     for name in kind._fields:
         value, of = values[name], str(kind.__annotations__[name])
         if of == "str":
             if not isinstance(value, str):
-                raise ValueError(f"{name} is no text")
+                raise ValueError(f"{name} is not a string")
             found[name] = value
         else:
             found[name] = _number(value, int if of == "int" else float)
@@ -177,5 +172,5 @@ def _of(kind: type[R], values: Mapping[str, Any]) -> R:
 def _number(value: Any, kind: type[int] | type[float]) -> Any:
     # A bool is an int to isinstance, and a whole number is a float to JSON.
     if type(value) is not int and (kind is int or type(value) is not float):
-        raise ValueError(f"{value!r} is no number")
+        raise ValueError(f"{value!r} is not a valid number")
     return kind(value)

@@ -14,29 +14,26 @@ from novacron.dwcp.hde.messages import MAX_BYTES, MessageCodec
 from novacron.record import Record
 
 DEFAULT_BYTES: Final = 8192
-"""Of 4096 to 65536 bytes, 8192 was within 1 % of the best on the shipped samples, and every node
-keeps its tables in memory."""
+"""Within 1 % of the best size from 4 to 64 KiB on the bundled samples, at little memory."""
 MIN_SIZE: Final = 1024
 MIN_SAMPLES: Final = 100
 MIN_TIMES: Final = 10
-"""Bytes of messages for each byte of the dictionary. Below about ten, what it holds is the samples
-themselves and not what they have in common."""
+"""Sample bytes per dictionary byte; with fewer, the dictionary overfits."""
 HELD_OUT: Final = 5
-"""Each fifth message is kept out of the training, to see what is gained on one that was not there."""
+"""Every fifth message is held out of training to measure the gain."""
 _SEGMENT: Final = 200
 _DMER: Final = 8
-"""Parameters of the COVER algorithm (Liao, Petri, Moffat, Wirth: Effective Construction of Relative
-Lempel-Ziv Dictionaries, WWW 2016), given so that the result does not come from a search. With
-segments of 200 bytes, about an entry of a listing, it was the best of 64, 200 and 1000 at 8 KiB."""
+"""COVER parameters (Liao et al., WWW 2016), fixed so that training does no search. At 8 KiB,
+200-byte segments (about one listing entry) beat 64 and 1000."""
 
 
 class Gain(Record):
-    """What messages that were not trained with become. Bytes."""
+    """Total bytes of the held-out messages, raw and with each dictionary."""
 
     messages: int
     plain: int
     shipped: int
-    """With the package's dictionary."""
+    """With the bundled dictionary."""
     trained: int
 
 
@@ -47,11 +44,7 @@ class Trained(Record):
 
 
 def read_samples(directory: Path) -> list[bytes]:
-    """The messages in *directory*, a file each, in the order of their names.
-
-    Raises:
-      TrainingError: it cannot be read.
-    """
+    """Read one message per file in *directory*, in name order, or raise TrainingError."""
     try:
         found = [
             path.read_bytes()
@@ -66,27 +59,22 @@ def read_samples(directory: Path) -> list[bytes]:
 
 
 def train(messages: Sequence[bytes], size: int = DEFAULT_BYTES) -> Trained:
-    """A dictionary of *size* bytes at most.
-
-    Raises:
-      TrainingError: there are too few messages, or too few bytes of them.
-    """
+    """Train a dictionary of at most *size* bytes; raise TrainingError on too few samples."""
     if not MIN_SIZE <= size <= dictionary.MAX_BYTES:
         raise TrainingError(
-            f"cannot make a dictionary of {size} bytes",
-            remedy=f"take {MIN_SIZE} to {dictionary.MAX_BYTES}",
+            f"cannot train a dictionary of {size} bytes",
+            remedy=f"choose a size from {MIN_SIZE} to {dictionary.MAX_BYTES} bytes",
         )
-    # Those that are there several times would be on both sides of the split.
+    # Deduplicate, so that no message is in both the training and the held-out set.
     ordered = sorted(set(messages), key=lambda message: hashlib.sha256(message).digest())
     held_out, used = ordered[::HELD_OUT], [m for i, m in enumerate(ordered) if i % HELD_OUT]
     total = sum(map(len, used))
     needed = MIN_TIMES * size
     if len(ordered) < MIN_SAMPLES or total < needed:
         raise TrainingError(
-            "there are too few messages to train from",
-            why=f"{len(ordered)} that differ, with {total} bytes to train with; it takes "
-            f"{MIN_SAMPLES} messages and {needed} bytes for a dictionary of {size}",
-            remedy="collect more, or make a smaller one with --size",
+            "too few messages to train a dictionary",
+            why=f"found {len(ordered)} distinct messages with {total} training bytes; a {size}-byte dictionary needs {MIN_SAMPLES} messages and {needed} bytes",
+            remedy="collect more messages, or choose a smaller --size",
         )
     content = train_content(used, size)
     made = Dictionary(retrained_id(content), hashlib.sha256(content).digest(), content, "(trained)")
@@ -94,7 +82,7 @@ def train(messages: Sequence[bytes], size: int = DEFAULT_BYTES) -> Trained:
 
 
 def train_content(messages: Sequence[bytes], size: int) -> bytes:
-    """As zstd takes it. The same for the same messages and the same version of the library."""
+    """Train a raw zstd dictionary; deterministic for the same messages and zstd version."""
     import zstandard
 
     try:
@@ -103,9 +91,9 @@ def train_content(messages: Sequence[bytes], size: int) -> bytes:
         )
     except zstandard.ZstdError as exc:
         raise TrainingError(
-            "no dictionary can be made of these messages",
+            "cannot train a dictionary from these messages",
             why=str(exc),
-            remedy="collect others: they have too little in common, or are too short",
+            remedy="collect longer or more similar messages",
         ) from exc
     content: bytes = found.as_bytes()
     return content

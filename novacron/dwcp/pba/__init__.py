@@ -1,1 +1,1 @@
-"""PBA: predicts the bandwidth of links, and shares it by that prediction."""
+"""PBA: predicts the bandwidth of links and allocates it accordingly."""

@@ -1,7 +1,7 @@
-"""Who gets how much of a link: weighted max-min above what floors and deadlines need. Pure.
+"""Allocates link bandwidth: floors and deadlines first, then weighted max-min fairness. Pure.
 
-Shares are planned on the median of the forecast. What was promised has to come also where the link
-gives only its 10 % quantile, so a promise takes the part of the median that it would take of that.
+Shares are planned on the forecast's median. Guarantees must also hold at its 10 % quantile, so they
+are scaled up by the ratio of the two.
 """
 
 from __future__ import annotations
@@ -13,24 +13,24 @@ from typing import Final
 from novacron.record import Record
 
 AHEAD: Final = 0.5
-"""Part of the time to a deadline in which a flow is to be done. A forecast reaches 30 s, and an outage
-at the end cannot be made up for; the others get back afterwards what they gave."""
+"""Fraction of the time to a deadline in which a flow should finish; a late outage is unrecoverable.
+"""
 CLOSING: Final = 2.0
-"""Seconds between the last byte and the end: files are synced, a guest changes over."""
+"""Time from the last byte to completion, for file syncs or a VM's switchover."""
 TRICKLE: Final = 0.01
-"""Part of a link that is never promised, so that nothing stands still."""
+"""Fraction of a link that is never reserved, so that no flow starves."""
 LEAST_RATE: Final = 1024
 GROWTH: Final = 0.1
-"""By which part of its rate a link with room is tried for more at first."""
+"""The initial relative step for probing a link with spare capacity."""
 
 
 class Claim(Record):
-    """The demand of a transfer or a move on its link. Bytes on the wire, and bytes a second."""
+    """A transfer's or migration's demand on its link, in wire bytes and bytes per second."""
 
     weight: float
     left_bytes: float = 0.0
     seconds: float | None = None
-    """Until its deadline; None: it has none."""
+    """Seconds until the deadline, if any."""
     floor: float = 0.0
     ceiling: float = math.inf
 
@@ -40,7 +40,7 @@ class Claim(Record):
 
     @property
     def need(self) -> float:
-        """The rate that keeps its deadline."""
+        """The rate needed to meet the deadline."""
         if self.seconds is None:
             return 0.0
         within = AHEAD * self.seconds - CLOSING
@@ -48,8 +48,7 @@ class Claim(Record):
 
 
 def allocate(claims: Sequence[Claim], low: float, median: float) -> list[float]:
-    """The rate of each claim. Where the link is too slow for all, floors are served first, in the order
-    given, then the earliest deadline that has not passed."""
+    """Return each claim's rate; under overload, serve floors in order, then earliest deadline."""
     caution = max(1 + GROWTH, median / max(low, 1.0))
     least = [min(claim.ceiling, TRICKLE * median / len(claims)) for claim in claims]
     wishes = [(index, claim.floor) for index, claim in enumerate(claims)]
@@ -77,18 +76,18 @@ def _by_deadline(claims: Sequence[Claim]) -> list[int]:
 
 
 class Allocator:
-    """Turns the shares of one link into rate limits, once a second."""
+    """Turns the bandwidth shares of one link into rate limits, once a second."""
 
     def __init__(self) -> None:
         self._spare = 0.0
-        """Bytes a second that the limits left unused."""
+        """Bytes per second that the limits left unused."""
         self._growth = GROWTH
         self._holding = False
 
     def limits(
         self, claims: Sequence[Claim], low: float, median: float, *, used: float, loaded: bool
     ) -> list[int]:
-        """For each claim; 0: none. *used*, *loaded*: the link's last second."""
+        """Return each claim's rate limit (0 for none), given the link's last second."""
         promised = [index for index, claim in enumerate(claims) if claim.promised]
         held, self._holding = self._holding, bool(promised) and len(claims) > 1 and median > 0
         if not self._holding:
@@ -97,12 +96,12 @@ class Allocator:
         if loaded:
             self._spare, self._growth = self._spare / 2, GROWTH
         elif held:
-            # Whom the room was made for cannot use it, or the link is faster than it was.
+            # The guaranteed flows cannot use their share, or the link has become faster.
             more = max(median - used, self._growth * used)
             self._growth = min(1.0, 1.5 * self._growth)
             self._spare = min(self._spare + more, 2 * max(median, used))
         shares = allocate(claims, low, median)
-        # A single promise needs no limit, and keeps the link full. Several would take from each other.
+        # A single guaranteed flow stays unlimited and fills the link; several would compete.
         free = promised if len(promised) == 1 else []
         spare = self._spare / (len(claims) - len(free))
         return [

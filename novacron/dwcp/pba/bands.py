@@ -1,7 +1,8 @@
-"""One second of many links: score what was predicted, choose an expert, and correct the band.
+"""Advances the forecasts of many links by one second: scoring, expert choice, calibration.
 
 The band is corrected by quantile tracking (Angelopoulos et al., "Conformal PID control", 2023): a
-miss moves an edge out nine times as far as a hit moves it in, so each edge settles at one miss in ten.
+miss moves an edge out nine times as far as a hit moves it in, so each edge settles at one miss in
+ten.
 """
 
 from __future__ import annotations
@@ -21,8 +22,8 @@ LINK = numpy.dtype(
         *experts.FIELDS,
         ("hidden", "f4", (HIDDEN,)),
         ("cell", "f4", (HIDDEN,)),
-        ("served", "i8", ()),  # seconds since the model was changed
-        # A ring of what each expert said, and the two edges of the band.
+        ("served", "i8", ()),  # seconds since the model changed
+        # A ring buffer of each expert's predictions and the two band edges.
         ("pending", "f8", (WINDOW, len(HORIZONS), len(EXPERTS) + 2)),
         ("losses", "f8", (len(HORIZONS), len(EXPERTS))),
         ("stretch", "f8", (len(HORIZONS), 2)),
@@ -39,19 +40,19 @@ _DELAYS = numpy.array([last for _, last in HORIZONS])
 _SPANS = numpy.array([last - first + 1 for first, last in HORIZONS])
 _OUTCOMES = (numpy.arange(WINDOW)[:, None] < _SPANS) / _SPANS
 _MEMORY = 0.995
-# A difference in loss that is more than chance. Errors of a far horizon come in runs and prove less.
+# A significant loss difference; errors at far horizons are correlated and prove less.
 _EVIDENCE = 6 * numpy.sqrt(_DELAYS)
 _HEAD_START = 0.4
 _JUMP = 0.15
 _STEPS = 0.12 / numpy.sqrt(_DELAYS)[:, None]
-# Half a band without a model, in spreads.
+# The band's half-width without a model, in spreads.
 _WIDTHS = numpy.array([1.4, 1.7, 1.9, 2.1, 2.2, 2.0, 1.5])
-# Where a rate repeats exactly, the quantile is that rate, and an edge settles only if it can pass it.
+# For a constant rate the quantile equals that rate, so an edge must be able to cross it.
 _STRETCHES = (-2.0, 10.0)
 
 
 def advance(links: Array, rates: Array, model: Model | None) -> Array:
-    """Take in a second of each `LINK`; return mean and quantiles by link, head and horizon."""
+    """Add one rate sample per link; return mean and quantiles by link, head and horizon."""
     experts.learn(links, rates)
     unit = experts.spread(links)
     _score(links, unit)
@@ -85,11 +86,11 @@ def advance(links: Array, rates: Array, model: Model | None) -> Array:
 
 
 def _gate(links: Array) -> tuple[Array, Array]:
-    """By link and horizon: the best simple expert, and the share that the LSTM gets beside it."""
+    """Return the best simple expert and the LSTM's blend weight, by link and horizon."""
     simple, learned = links["losses"][:, :, :LSTM], links["losses"][:, :, LSTM]
     lead = (simple.min(axis=2) - learned) / _EVIDENCE + _HEAD_START
-    # Recent losses say nothing of a calm link that has just jumped. The new rate is believed at
-    # once for the next second, and for later ones when a second sample confirms it.
+    # Recent losses are useless after a steady link jumps. Trust the new rate at once for the next
+    # second, and for later horizons once a second sample confirms it.
     usual, (lately, before) = links["means"][:, 1:2], links["changes"].T
     away = (abs(links["recent"][:, :2] - usual) > _JUMP * usual) & (lately > 4 * before)[:, None]
     jumped = away[:, :1] & (away[:, 1:] | (_DELAYS == 1))
@@ -110,17 +111,17 @@ def _score(links: Array, unit: Array) -> None:
 
 
 def change_model(links: Array) -> None:
-    """Forget what holds only for the model used so far."""
+    """Reset the per-link state that depends on the previous model."""
     for field in ("hidden", "cell", "served", "stretch"):
         links[field] = 0
     links["losses"][:, :, LSTM] = links["losses"][:, :, :LSTM].min(axis=2)
 
 
 def replay(series: Sequence[Array], step: Callable[[Array, Array], Array]) -> list[Array]:
-    """For each of *series*, what ``step(links, rates)`` returned after each of its seconds."""
+    """Run ``step(links, rates)`` over each second of every series; return its results."""
     lengths = numpy.array([len(rates) for rates in series])
     ends = lengths.cumsum()
-    # The longest first, so that those still running are a slice.
+    # Longest first, so that the unfinished series form a slice.
     starts = (ends - lengths)[numpy.argsort(-lengths, kind="stable")]
     rates, links = numpy.concatenate(series), numpy.zeros(len(series), LINK)
     found = numpy.empty(0)

@@ -1,6 +1,6 @@
-"""Token buckets of clouds: full speed until a budget is spent, then the rate at which it refills.
+"""Detects cloud token-bucket shaping: full speed until a budget is spent, then the refill rate.
 
-No window of recent seconds announces that drop. The bytes sent before earlier drops do.
+Recent samples cannot predict the drop, but the bytes sent before earlier drops can.
 """
 
 from __future__ import annotations
@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections import deque
 from statistics import median
 
-# A drop is a flat rate, a second or two between, and a flat rate far below.
+# A drop is a steady rate, a short transition, then a much lower steady rate.
 _BEFORE, _BETWEEN, _AFTER = 30, 2, 6
 _FLAT = 0.1
 _DROP = 0.7
@@ -17,7 +17,7 @@ _MOST_RUNS = 256
 
 
 class Bucket:
-    """A link's token bucket, estimated from the drops of its rate. Rates are in bytes a second."""
+    """A link's token bucket, estimated from its rate drops; rates are in bytes per second."""
 
     def __init__(self) -> None:
         self.high = self.low = 0.0
@@ -25,15 +25,15 @@ class Bucket:
         self._budgets: deque[float] = deque(maxlen=15)
         self._recent: deque[float] = deque(maxlen=_BEFORE + _BETWEEN + _AFTER)
         self._spent = 0.0
-        # Bytes and seconds of each run with the pause after it. Before the first drop the rate of
-        # refill is not known, so what was spent is worked out afterwards.
+        # Bytes and seconds of each busy period plus the pause after it. The refill rate is unknown
+        # until the first drop, so the spent tokens are computed afterwards.
         self._runs = deque([[0.0, 0.0]], maxlen=_MOST_RUNS)
         self._paused = False
         self._was_full = True
         self._contradictions = 0
 
     def observe(self, rate: float) -> None:
-        """Take in one second under load."""
+        """Record the link's rate for one second under load."""
         if self._paused:
             self._runs.append([0.0, 0.0])
             self._paused = False
@@ -53,7 +53,7 @@ class Bucket:
         self._spend(-seconds * self.low)
 
     def seconds_left(self, rate: float) -> float | None:
-        """How long the link can keep *rate*; None if no bucket is known to end it."""
+        """Return the seconds until the bucket empties at *rate*; None if it will not."""
         if not self._budgets or rate <= self.low:
             return None
         return max(median(self._budgets) - self._spent, 0.0) / (rate - self.low)
@@ -63,14 +63,14 @@ class Bucket:
         self._was_full |= self._spent == 0
 
     def _doubt(self) -> None:
-        """A link that is slow with tokens or fast without them had dropped for another reason."""
+        """Discard the estimate if the link stays slow with tokens or fast without them."""
         share = self._spent / median(self._budgets)
         if self.throttled:
             wrong = share < 1 - 2 * _BUDGETS_DIFFER
         else:
             wrong = share > 1 + _BUDGETS_DIFFER * self._was_full
         self._contradictions = self._contradictions + 1 if wrong else 0
-        # Each drop that was seen earns the bucket some patience.
+        # Each observed drop raises the number of contradictions tolerated.
         if self._contradictions >= 3 * len(self._budgets):
             self._budgets.clear()
             self._contradictions, self.throttled = 0, False

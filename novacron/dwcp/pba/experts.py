@@ -1,6 +1,6 @@
 """The predictors that need no training: last value, EWMA and an AR(10) that each link fits itself.
 
-All functions take an array of records with `FIELDS`, one record a link, all zeros for a new link.
+All functions take an array of `FIELDS` records, one per link, all zeros for a new link.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ Array = NDArray[Any]
 
 ORDER = 10
 WINDOW = 30
-# What is predicted: the mean rate from the first to the last of these seconds ahead.
+# Each horizon is the mean rate from the first to the last of these seconds ahead.
 HORIZONS = ((1, 1), (2, 2), (3, 3), (4, 4), (5, 5), (1, WINDOW), (1, 5))
 FIELDS = [
     ("age", "i8", ()),
@@ -28,13 +28,13 @@ FEATURES = 16
 _MEAN_GAINS = numpy.array([0.5, 0.1, 0.01])
 _CHANGE_GAINS = numpy.array([0.15, 0.02])
 _MEMORY = 0.999
-# Until a link has shown otherwise, its AR is close to an EWMA.
+# The prior makes a new link's AR close to an EWMA.
 _PRIOR = 0.6 * 0.38 ** numpy.arange(ORDER)
 _RIDGE = 30.0
 
 
 def learn(links: Array, rates: Array) -> None:
-    """Take in one second of each link."""
+    """Update each link's statistics with one second's rate."""
     recent, means, changes = links["recent"], links["means"], links["changes"]
     new = links["age"] == 0
     recent[new] = means[new] = rates[new, None]
@@ -55,7 +55,7 @@ def learn(links: Array, rates: Array) -> None:
 
 
 def spread(links: Array) -> Array:
-    """How far each rate tends to move, above zero: the unit that makes links of any speed alike."""
+    """Return each link's typical rate variation (> 0), used to normalise across speeds."""
     level = links["means"][:, 2]
     away = abs(links["recent"][:, 0] - level)
     found: Array = 0.5 * links["changes"].sum(axis=1) + 0.05 * away + 1e-4 * level + 1e-6
@@ -63,7 +63,7 @@ def spread(links: Array) -> Array:
 
 
 def predict(links: Array) -> Array:
-    """Rates by link, expert (last value, EWMA, AR) and horizon."""
+    """Predict rates by link, expert (last value, EWMA, AR) and horizon."""
     recent, moments, level = links["recent"], links["moments"], links["means"][:, 2:]
     weights = numpy.linalg.solve(
         moments[:, :, :ORDER] + _RIDGE * numpy.eye(ORDER),
@@ -73,7 +73,7 @@ def predict(links: Array) -> Array:
     path[:, 5:] = recent[:, :ORDER] - level
     for at in range(5, 0, -1):
         path[:, at - 1] = numpy.vecdot(weights, path[:, at : at + ORDER])
-    # A fit may be unstable: it neither runs further than five steps nor leaves the known range.
+    # The fit may be unstable, so run only five steps and clip to the observed range.
     highest = numpy.maximum(recent.max(axis=1, keepdims=True), level)
     ahead = (path[:, 4::-1] + level).clip(0, highest)
     found = numpy.empty((len(links), 3, len(HORIZONS)))
@@ -86,7 +86,7 @@ def predict(links: Array) -> Array:
 
 
 def features(links: Array, base: Array, unit: Array) -> Array:
-    """The LSTM's input, free of scale. *base* is the AR's prediction, *unit* the `spread`."""
+    """Build the LSTM's scale-free input from the AR prediction *base* and `spread` *unit*."""
     recent, means, unit = links["recent"], links["means"], unit[:, None]
     median = numpy.sort(recent[:, :7], axis=1)[:, 3]
     marks = numpy.column_stack([recent[:, 1:4], means, median, base[:, 4], recent.max(axis=1)])

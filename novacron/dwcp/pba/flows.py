@@ -1,4 +1,4 @@
-"""The flows that share a link: transfers of files, and the byte streams of a machine that moves."""
+"""The flows that share a link: file transfers and the byte streams of VM migrations."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ if TYPE_CHECKING:
     from novacron.dwcp.link import Transmission
 
 MOVE_WEIGHT: Final = 64
-"""Without limits a move comes before all files; with them it stays nearly so."""
+"""A migration has priority over files; this weight nearly preserves that under limits."""
 UNFORESEEN: Final = 0.2
-"""Part of its bytes that a move is taken to have left until it is over: its size is an estimate."""
+"""Fraction of a migration's estimated size that always counts as remaining."""
 
 
 class Flow(ABC):
-    """Rates are bytes a second on the wire."""
+    """A consumer of link bandwidth; rates are wire bytes per second."""
 
     kind: ClassVar[str]
 
@@ -34,7 +34,7 @@ class Flow(ABC):
         self.since = time.monotonic()
         self.rate_bps = 0.0
         self.held_bps = 0
-        """Its limit for the sake of others; 0: none."""
+        """The rate limit imposed to protect other flows; 0 for none."""
         self._meter = Meter()
 
     @abstractmethod
@@ -45,7 +45,7 @@ class Flow(ABC):
 
     @abstractmethod
     def hold(self, rate: int) -> None:
-        """Send no faster than this; 0: as fast as its owner allows."""
+        """Cap the flow's send rate; 0 removes the cap."""
 
     def measure(self, now: float) -> None:
         self._meter.note(now, self.sent_bytes())
@@ -74,7 +74,7 @@ class TransferFlow(Flow):
         )
 
     def _shrinks_to(self) -> float:
-        """Bytes on the wire for one of content, so far."""
+        """Return the ratio of wire bytes to content bytes so far."""
         coding = self._transfer.counters.coding()
         coded = (coding.raw, coding.lz4, coding.zstd, coding.delta)
         content = sum(one.bytes for one in coded)
@@ -85,7 +85,7 @@ class TransferFlow(Flow):
 
     def claim(self) -> Claim:
         transfer = self._transfer
-        # As it is: that the beginning shrank says nothing about the rest.
+        # Uncompressed size: the ratio so far does not predict the rest.
         left = max(0, transfer.counters.bytes_total - transfer.counters.arrived()[1])
         return self._claim(self._weight, left, transfer.options.limit_bps)
 
@@ -109,7 +109,7 @@ class MoveFlow(Flow):
     ) -> None:
         self._size_bytes = size_bytes
         self._streams: dict[Transmission, int] = {}
-        """And what each had sent when it was last held."""
+        """Each stream with its bytes sent when the cap was last applied."""
         self._closing = False
         self._began = 0.0
         super().__init__(peer, name, deadline_at, floor_bps)
@@ -120,11 +120,11 @@ class MoveFlow(Flow):
         stream.limit(self.held_bps)
 
     def mean_bps(self) -> float:
-        """Since its first stream was opened."""
+        """Return the mean rate in bytes per second since the first stream opened."""
         return self.sent_bytes() / max(time.monotonic() - self._began, 1e-3)
 
     def close_in(self) -> None:
-        """Hold it no more: from here on a lower rate would slow its guest down, or keep it standing."""
+        """Remove the migration's cap for good: it would throttle the guest or extend downtime."""
         self._closing = True
         self.hold(0)
 
@@ -141,7 +141,7 @@ class MoveFlow(Flow):
             return
         sent = {stream: stream.progress().moved_bytes for stream in self._streams}
         fresh = [count - self._streams[stream] for stream, count in sent.items()]
-        # A disk that only follows its guest's writes takes no share from the memory.
+        # A disk mirror that only follows guest writes takes no share from the RAM stream.
         busy = sum(count > max(fresh) / 2 for count in fresh)
         self._streams = sent
         for stream in sent:

@@ -1,4 +1,4 @@
-"""The loaded seconds of this node's links, kept across restarts: to draw, and to train on."""
+"""Persistent rate samples of this node's saturated links, for charts and training."""
 
 from __future__ import annotations
 
@@ -10,17 +10,17 @@ from novacron.database.sqlite.host_file import HostFile
 from novacron.record import Record
 
 MOST_ROWS: Final = 200_000
-"""The limit for all links together, some 25 MB. The oldest go first."""
+"""For all links together, about 25 MB; the oldest rows are deleted first."""
 
 
 class Point(Record):
-    """A second in which a link was the limit. Rates are bytes a second."""
+    """One second in which a link was saturated; rates are in bytes per second."""
 
     at: int
     """Seconds since the epoch."""
     rate_bps: float
     low_bps: float | None
-    """The band that was predicted for it a second before."""
+    """The band predicted one second earlier."""
     high_bps: float | None
 
 
@@ -35,11 +35,11 @@ CREATE TABLE sample (
 PRAGMA user_version = 1;
 COMMIT;
 """
-    HOLDS: ClassVar[str] = "the history of the links"
-    LOST: ClassVar[str] = "they are measured anew"
+    HOLDS: ClassVar[str] = "the link bandwidth history"
+    LOST: ClassVar[str] = "link bandwidth is measured again"
 
     async def add(self, points: Sequence[tuple[str, Point]]) -> None:
-        """Raises DatabaseError."""
+        """Store rate samples and delete the oldest beyond the limit; raises DatabaseError."""
 
         def work(raw: sqlite3.Connection) -> None:
             raw.executemany(
@@ -54,7 +54,7 @@ COMMIT;
         await self._change(work)
 
     async def latest(self, count: int = MOST_ROWS) -> dict[str, list[Point]]:
-        """So many of each peer, the oldest first. Raises DatabaseError."""
+        """Return each peer's last *count* samples, oldest first; raises DatabaseError."""
         query = "SELECT at, rate, low, high FROM sample WHERE peer = ? ORDER BY at DESC LIMIT ?"
 
         def work(raw: sqlite3.Connection) -> dict[str, list[Point]]:

@@ -1,6 +1,6 @@
 """The LSTM that corrects the AR's prediction and puts quantiles around it.
 
-It keeps its memory of a link from second to second, so a prediction costs one step, not a window.
+Its state persists per link from second to second, so a prediction costs a single step.
 """
 
 from __future__ import annotations
@@ -25,49 +25,42 @@ _LARGEST_CORRECTION = 50.0
 
 
 class Model:
-    """Weights, shared by all links."""
+    """The LSTM bandwidth model; its weights are shared by all links."""
 
     def __init__(self, weights: Mapping[str, Array]) -> None:
         self._weights = weights
 
     @classmethod
     def from_arrays(cls, arrays: Mapping[str, Array]) -> Model:
-        """The model whose `arrays` these are.
-
-        Raises:
-          ValueError: they are not those of a bandwidth model of this release.
-        """
+        """Build a model from weight arrays; raise ValueError if they are incompatible."""
         for name, shape in SHAPES.items():
             if name not in arrays:
                 raise ValueError(f"the array {name!r} is missing")
             array = arrays[name]
             if array.shape != shape:
-                raise ValueError(f"the array {name!r} has the shape {array.shape}, not {shape}")
+                raise ValueError(f"the array {name!r} has shape {array.shape}, expected {shape}")
             if array.dtype.kind != "f" or not (abs(array) < _LARGEST_WEIGHT).all():
-                raise ValueError(f"the array {name!r} holds values that are no weights")
+                raise ValueError(f"the array {name!r} contains invalid weights")
         return cls({name: arrays[name].astype(numpy.float32) for name in SHAPES})
 
     def arrays(self) -> dict[str, Array]:
         return {name: array.copy() for name, array in self._weights.items()}
 
     def check(self) -> None:
-        """Make a test prediction.
-
-        Raises:
-          ValueError: the prediction makes no sense.
-        """
+        """Run a test prediction; raise ValueError if it is implausible."""
         hidden = cell = numpy.zeros((1, HIDDEN), numpy.float32)
         calm = numpy.zeros((1, FEATURES), numpy.float32)
         for _ in range(10):
             hidden, cell, _gates = self.step(calm, hidden, cell)
         heads = self.corrections(calm, hidden)[0]
         if not (abs(heads) < _LARGEST_CORRECTION).all():
-            raise ValueError("the test prediction is far from the rate of the link")
+            raise ValueError("the test prediction is far from the link's rate")
         if heads[1].mean() >= heads[3].mean():
-            raise ValueError("the test prediction has no band between its 10 and 90 % quantiles")
+            raise ValueError("the test prediction's 10 % quantile is not below its 90 % quantile")
 
     def step(self, features: Array, hidden: Array, cell: Array) -> tuple[Array, Array, Array]:
-        """The next hidden state and cell, and the gates (input, forget, output, candidate)."""
+        """Run one LSTM step; return hidden state, cell and gates (input, forget, output,
+        candidate)."""
         sums = numpy.concatenate([features, hidden], axis=1) @ self._weights["gates"]
         sums += self._weights["gate_bias"]
         gates = numpy.tanh(sums).reshape(-1, 4, HIDDEN).transpose(1, 0, 2).copy()
@@ -76,7 +69,7 @@ class Model:
         return gates[2] * numpy.tanh(cell), cell, gates
 
     def corrections(self, features: Array, hidden: Array) -> Array:
-        """Corrections to the AR's prediction, in spreads, by link, head and horizon."""
+        """Return corrections to the AR prediction, in spreads, by link, head and horizon."""
         flat: Array = numpy.concatenate([features, hidden], axis=-1) @ self._weights["heads"]
         flat += self._weights["head_bias"]
         return flat.reshape(*flat.shape[:-1], *HEADS)

@@ -1,6 +1,6 @@
-"""The outlook of each link: its loaded seconds, and what the predictor makes of them.
+"""The recent samples and bandwidth forecast of each link.
 
-The predictor is numpy, and blocks: it is made when a link first needs it, and called in a thread.
+The predictor uses numpy and blocks, so it is created on first use and called in a thread.
 """
 
 from __future__ import annotations
@@ -28,12 +28,12 @@ logger = logging.getLogger("novacron.dwcp")
 T = TypeVar("T")
 
 RECENT: Final = 300
-"""Samples of each link that are kept in memory."""
+"""Samples per link held in memory."""
 REPLAYED: Final = 60
-"""Those that the predictor is told again after a restart."""
+"""Samples replayed into the predictor after a restart."""
 MOST_LINKS: Final = 1024
 PAUSE: Final = 3
-"""Seconds between two samples from which on a link has rested."""
+"""A gap between samples of at least this long means that the link was idle."""
 
 
 class Band(Record):
@@ -45,7 +45,7 @@ class Band(Record):
 
 
 class Prediction(Record):
-    """Bytes a second."""
+    """A link's predicted bandwidth, in bytes per second."""
 
     next_second: Band
     ahead: Band
@@ -60,7 +60,7 @@ class Prediction(Record):
 
     @property
     def planned_on(self) -> tuple[float, float]:
-        """The low rate that promises are kept at, and the rate that is shared in the next second."""
+        """The low rate that guarantees assume, and the median rate shared in the next second."""
         return min(self.next_second.low, self.ahead.low), self.next_second.median
 
 
@@ -87,7 +87,7 @@ class Outlook:
             await self.refresh()
 
     async def observe(self, rates: Mapping[str, float]) -> None:
-        """A loaded second of each of these links."""
+        """Record one saturated second per link and update the forecasts."""
         now = time.time()
 
         def work(predictor: Predictor) -> tuple[dict[str, Forecast], dict[str, Any]]:
@@ -114,7 +114,7 @@ class Outlook:
                 known.pop(oldest, None)
 
     async def refresh(self) -> None:
-        """Bring the predictions of links that rest up to date."""
+        """Update the forecasts of idle links."""
         peers, now = list(self.recent), time.time()
 
         def work(predictor: Predictor) -> dict[str, Prediction]:
@@ -126,7 +126,7 @@ class Outlook:
             self.predictions.update(await self._ask(work))
 
     async def seconds(self, peer: str, size: float) -> Band | None:
-        """How long the whole link takes for so many bytes."""
+        """Predict the seconds that *size* bytes take on the whole link to *peer*."""
         found = await self._ask(lambda predictor: predictor.transfer_time(peer, size))
         return Band(*found) if found else None
 
@@ -166,8 +166,7 @@ class Outlook:
             await self.stored(0)
 
     async def stored(self, count: int) -> dict[str, list[Point]]:
-        """Write what is new, and return the last *count* samples of each link. A file that cannot be used
-        costs the history and a warning."""
+        """Flush new samples and return each link's last *count*; log errors and return none."""
         async with self._file_turn:
             try:
                 if not self._unsaved and not await trio.to_thread.run_sync(
@@ -185,7 +184,7 @@ class Outlook:
                 return await self._history.latest(count) if count else {}
             except (DatabaseError, OSError) as exc:
                 if not self._failing:
-                    logger.warning("the history of the links cannot be kept: %s", exc)
+                    logger.warning("cannot store the link bandwidth history: %s", exc)
                 self._failing = True
                 return {}
 
