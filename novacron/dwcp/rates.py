@@ -6,14 +6,11 @@ from collections import deque
 from typing import Final
 
 WINDOW_SECONDS: Final = 5.0
-"""Long enough to be read, short enough to show a stall."""
+"""Long enough for a steady display, short enough to show a stall."""
 
 
 class Meter:
-    """The rate of something that is counted, over the last seconds.
-
-    Every call names the time, monotonic seconds, and the count so far.
-    """
+    """Measures a counter's rate over a sliding window, given monotonic times and totals."""
 
     def __init__(self) -> None:
         self._samples: deque[tuple[float, int]] = deque()
@@ -21,14 +18,14 @@ class Meter:
     def note(self, now: float, count: int) -> None:
         samples = self._samples
         if samples and count < samples[-1][1]:
-            samples.clear()  # it began anew
+            samples.clear()  # the counter was reset
         samples.append((now, count))
-        # The newest one that is old enough stays: the rate is over the whole window.
+        # Keep one sample older than the window, so that the rate spans all of it.
         while len(samples) > 2 and now - samples[1][0] >= WINDOW_SECONDS:
             samples.popleft()
 
     def rate(self, now: float) -> float:
-        """In a second; 0 before there are two samples."""
+        """Return the counter's rate per second; 0 before there are two samples."""
         if len(self._samples) < 2:
             return 0.0
         (begin, first), (_, last) = self._samples[0], self._samples[-1]
@@ -39,21 +36,18 @@ class Meter:
 
 
 def eta_seconds(left: int, rate: float) -> float | None:
-    """None where nobody can tell."""
+    """Return the estimated seconds to send *left* bytes, or None if the rate is zero."""
     if left <= 0:
         return 0.0
     return left / rate if rate > 0 else None
 
 
 def shares(limit_bps: int, large: int, small: bool) -> int:
-    """The limit of each of *large* objects, and of all small ones together if there are any, so
-    that they keep to *limit_bps* in all; 0: no limit.
+    """Split *limit_bps* equally among *large* objects and the group of small ones; 0 for none.
 
-    The engine limits objects, links and nodes, and knows nothing of transfers; a shared bucket in
-    it would cost every chunk a lock that all threads contend for. Equal shares are wrong only while
-    one object is held up by something else than its share, and then the transfer goes too slow,
-    never too fast. Small ones are paid for before they start, since each would begin with a burst of
-    its own.
+    The engine has no per-transfer limit, as a shared bucket would add a contended lock per chunk.
+    Equal shares can only make a transfer too slow, never too fast. Small objects are charged before
+    they start, since each would begin with its own burst.
     """
     if not limit_bps:
         return 0

@@ -1,9 +1,8 @@
 """Sets of chunks: as bitmaps, as runs, and packed for messages and journals.
 
 A bitmap has bit ``i % 8`` of byte ``i // 8``, least significant first, for chunk ``i``. A run is
-``(first, count)``. Packed, a set is alternating counts of chunks that are not in it and chunks that
-are, as LEB128 numbers: an interrupted transfer of millions of chunks fits in a few bytes, since what
-is held comes in long runs. There is exactly one packing of a set.
+``(first, count)``. The packed form is a canonical run-length encoding: alternating LEB128 counts of
+absent and present chunks, so millions of chunks usually fit in a few bytes.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ Run: TypeAlias = tuple[int, int]
 """First chunk, number of chunks."""
 Bits: TypeAlias = bytes | bytearray
 
-# Whole bytes of the same kind at a time: what is held comes in long runs.
+# Match whole runs of equal bytes, since chunks come in long runs.
 _STRETCH: Final = re.compile(rb"\xff+|\x00+|[^\x00\xff]", re.DOTALL)
 _LEAF_BYTES: Final = 4
 _MAX_NUMBER_BYTES: Final = 10
@@ -28,7 +27,7 @@ assert array("I").itemsize == _LEAF_BYTES
 
 
 def bitmap_bytes(chunks: int) -> int:
-    """Size of the bitmap of *chunks* chunks."""
+    """Return the size in bytes of a bitmap of *chunks* chunks."""
     return -(-chunks // 8)
 
 
@@ -41,7 +40,7 @@ def count_set(bits: Bits) -> int:
 
 
 def set_run(bits: bytearray, first: int, count: int) -> int:
-    """Set *count* bits from *first* on; returns how many of them were not set before."""
+    """Set *count* bits starting at *first*; return how many were newly set."""
     if not count:
         return 0
     begin, end = first // 8, (first + count - 1) // 8 + 1
@@ -53,13 +52,13 @@ def set_run(bits: bytearray, first: int, count: int) -> int:
 
 
 def difference(bits: Bits, without: Bits) -> bytes:
-    """The chunks in *bits* and not in *without*; both of one size."""
+    """Return the bitmap of chunks in *bits* but not in the equally sized *without*."""
     left = int.from_bytes(bits, "little") & ~int.from_bytes(without, "little")
     return left.to_bytes(len(bits), "little")
 
 
 def runs_of(bits: Bits, chunks: int) -> Iterator[Run]:
-    """The runs of set bits below *chunks*, in order, each as long as it can be."""
+    """Yield the maximal runs of set bits below *chunks*, in order."""
     first = count = 0
     for begin, size, value in _stretches(bits):
         if begin >= chunks:
@@ -75,7 +74,7 @@ def runs_of(bits: Bits, chunks: int) -> Iterator[Run]:
 
 
 def missing_runs(bits: Bits, first: int, count: int) -> Iterator[Run]:
-    """The runs among *count* chunks from *first* on that are not set; costs nothing for the rest."""
+    """Yield the runs of unset bits among *count* chunks starting at *first*."""
     if not count:
         return
     begin, end = first // 8, (first + count - 1) // 8 + 1
@@ -87,7 +86,7 @@ def missing_runs(bits: Bits, first: int, count: int) -> Iterator[Run]:
 
 
 def _stretches(bits: Bits) -> Iterator[tuple[int, int, bool]]:
-    """First bit, number of bits, and their value."""
+    """Yield (first bit, length, value) for stretches of equal bits."""
     for found in _STRETCH.finditer(bits):
         begin, value = found.start() * 8, bits[found.start()]
         if value in (0, 255):
@@ -98,7 +97,7 @@ def _stretches(bits: Bits) -> Iterator[tuple[int, int, bool]]:
 
 
 def bits_of(runs: Iterable[Run], chunks: int) -> bytearray:
-    """The bitmap of *runs*, which lie below *chunks*."""
+    """Build a bitmap of *chunks* bits with *runs* set."""
     bits = bytearray(bitmap_bytes(chunks))
     for first, count in runs:
         set_run(bits, first, count)
@@ -106,7 +105,7 @@ def bits_of(runs: Iterable[Run], chunks: int) -> bytearray:
 
 
 def sum_over(bits: Bits, values: array[int]) -> int:
-    """The sum of *values*, one for each chunk, over the chunks in *bits*."""
+    """Return the sum of the per-chunk *values* over the chunks set in *bits*."""
     return sum(sum(values[first : first + count]) for first, count in runs_of(bits, len(values)))
 
 
@@ -114,7 +113,7 @@ def sum_over(bits: Bits, values: array[int]) -> int:
 
 
 def pack_runs(runs: Iterable[Run]) -> bytes:
-    """*runs* in order, none of them touching the next."""
+    """Run-length encode ordered, non-adjacent *runs* of chunks."""
     packed = bytearray()
     end = 0
     for first, count in runs:
@@ -124,20 +123,16 @@ def pack_runs(runs: Iterable[Run]) -> bytes:
 
 
 def unpack_runs(packed: Bits | memoryview, chunks: int) -> Iterator[Run]:
-    """The inverse of :func:`pack_runs`, one run after another: what is claimed is never held.
-
-    Raises:
-      ValueError: it is no set of chunks below *chunks*, or not packed the one way there is.
-    """
+    """Lazily decode packed runs; raise ValueError if not canonical or beyond *chunks*."""
     end, position, size = 0, 0, len(packed)
     while position < size:
         gap, position = read_number(packed, position)
         count, position = read_number(packed, position)
         if not count or (end and not gap):
-            raise ValueError("a run of chunks that is empty, or belongs to the one before")
+            raise ValueError("a run of chunks is empty or adjacent to the previous one")
         first, end = end + gap, end + gap + count
         if end > chunks:
-            raise ValueError(f"a run of chunks up to {end}, of {chunks}")
+            raise ValueError(f"a run ends at chunk {end}, but there are only {chunks} chunks")
         yield first, count
 
 
@@ -154,18 +149,18 @@ def read_number(data: Bits | memoryview, position: int) -> tuple[int, int]:
     value = 0
     for index in range(_MAX_NUMBER_BYTES):
         if position + index >= len(data):
-            raise ValueError("a number that is cut off")
+            raise ValueError("truncated LEB128 number")
         byte = data[position + index]
         value |= (byte & 0x7F) << (7 * index)
         if byte < 0x80:
             if not byte and index:
-                raise ValueError("a number that is longer than it need be")
+                raise ValueError("non-canonical LEB128 number")
             return value, position + index + 1
-    raise ValueError("a number that is too large")
+    raise ValueError("LEB128 number is too large")
 
 
 def pack_leaves(leaves: array[int]) -> bytes:
-    """Checksums as they are in messages, journals and the tree: big-endian, four bytes each."""
+    """Serialise chunk checksums as big-endian 32-bit integers."""
     if sys.byteorder == "little":
         leaves = leaves[:]
         leaves.byteswap()
@@ -173,11 +168,7 @@ def pack_leaves(leaves: array[int]) -> bytes:
 
 
 def unpack_leaves(packed: Bits | memoryview) -> array[int]:
-    """The inverse of :func:`pack_leaves`, an ``array("I")``.
-
-    Raises:
-      ValueError: there is half a checksum.
-    """
+    """Parse big-endian 32-bit chunk checksums; raise ValueError if one is truncated."""
     leaves = array("I")
     leaves.frombytes(packed)
     if sys.byteorder == "little":
@@ -186,15 +177,14 @@ def unpack_leaves(packed: Bits | memoryview) -> array[int]:
 
 
 def pick_leaves(runs: Iterable[Run], leaves: array[int]) -> bytes:
-    """The checksums of the chunks in *runs*, packed; *leaves* has one for each chunk."""
+    """Serialise the checksums of the chunks in *runs*; *leaves* has one per chunk."""
     return b"".join(pack_leaves(leaves[first : first + count]) for first, count in runs)
 
 
 def place_leaves(packed: Bits | memoryview, runs: Iterable[Run], leaves: array[int]) -> None:
-    """The inverse of :func:`pick_leaves`: put the checksums where their chunks are.
+    """Unpack the checksums of *runs* into *leaves*.
 
-    Raises:
-      ValueError: there are more or fewer than chunks. Some may have been placed by then.
+    Raises ValueError on a count mismatch, possibly after a partial update.
     """
     view = memoryview(packed)
     position = 0

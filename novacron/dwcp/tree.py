@@ -1,4 +1,4 @@
-"""The tree hash of an object: one value that both ends compute over the checksums of its chunks.
+"""The tree hash of an object, which both ends compute over its chunk checksums.
 
 Three levels, all numbers big-endian::
 
@@ -6,10 +6,10 @@ Three levels, all numbers big-endian::
     group = SHA-256("novacron amst group" | the leaves of up to 1024 chunks that follow each other)
     root  = SHA-256("novacron amst root" | size, 8 bytes | chunk_bytes, 4 bytes | the groups)
 
-An object of no bytes has no groups. ``tests/vectors/amst/tree.json`` has examples.
+An empty object has no groups. ``tests/vectors/amst/tree.json`` has examples.
 
-Every content crossed the link in a sealed frame with its checksum, so the root need not withstand a
-forger: it proves that every chunk is there, in its place, in the version that the sender read last.
+Frames are already authenticated, so the root need not resist forgery: it proves that every chunk is
+present, in place, and in the version that the sender last read.
 """
 
 from __future__ import annotations
@@ -29,13 +29,13 @@ ROOT_BYTES: Final = 32
 _GROUP: Final = b"novacron amst group"
 _ROOT: Final = b"novacron amst root"
 _INLINE_CHUNKS: Final = 4096
-"""Up to so many leaves, a thread costs more than the hash."""
+"""Up to this many leaves, a thread costs more than the hash."""
 
 
 def root_of(size: int, chunk_bytes: int, leaves: array[int]) -> bytes:
-    """The root of an object of *size* bytes. Raises ValueError unless each chunk has its leaf."""
+    """Compute an object's tree hash; raise ValueError unless there is one leaf per chunk."""
     if len(leaves) != (chunks := -(-size // chunk_bytes)):
-        raise ValueError(f"{len(leaves)} leaves of {chunks}")
+        raise ValueError(f"got {len(leaves)} checksums for {chunks} chunks")
     root = hashlib.sha256(_ROOT + size.to_bytes(8, "big") + chunk_bytes.to_bytes(4, "big"))
     for first in range(0, chunks, GROUP_CHUNKS):
         group = pack_leaves(leaves[first : first + GROUP_CHUNKS])
@@ -44,7 +44,7 @@ def root_of(size: int, chunk_bytes: int, leaves: array[int]) -> bytes:
 
 
 async def compute_root(size: int, chunk_bytes: int, leaves: array[int]) -> bytes:
-    """:func:`root_of`, in a worker thread if the object is large."""
+    """Compute an object's tree hash, in a worker thread if the object is large."""
     if len(leaves) <= _INLINE_CHUNKS:
         return root_of(size, chunk_bytes, leaves)
     return await trio.to_thread.run_sync(root_of, size, chunk_bytes, leaves)
@@ -52,5 +52,5 @@ async def compute_root(size: int, chunk_bytes: int, leaves: array[int]) -> bytes
 
 @lru_cache(maxsize=16)
 def zero_leaf(size: int) -> int:
-    """The leaf of *size* zero bytes; *size* is at most one chunk."""
+    """Return the CRC-32 of *size* zero bytes, at most one chunk."""
     return crc32(bytes(size))

@@ -1,4 +1,4 @@
-"""Forecasts for the links of a node. Blocking, for one thread at a time, and without a clock."""
+"""Forecasts the bandwidth of a node's links. Blocking, not thread-safe, and without a clock."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from novacron.dwcp.pba.model import Model
 
 _JUDGED_SAMPLES = 1000
 _YOUNG_SECONDS = 10
-# After this long without load, the edges of a band have moved half way to half and double.
+# After this long without load, a band's edges are halfway to half and double their value.
 _STALE_SECONDS = 3600.0
 _FIRST, _LAST = numpy.array(HORIZONS).T
 _FROM_NOW = [HORIZONS.index((1, last)) for last in (1, 5, WINDOW)]
@@ -25,7 +25,7 @@ _FROM_NOW = [HORIZONS.index((1, last)) for last in (1, 5, WINDOW)]
 
 @dataclass(frozen=True)
 class Forecast:
-    """Bytes a second. Each tuple has six: 1 to 5 s ahead, then the mean of the next 30 s."""
+    """Predicted bytes per second: each tuple holds 1 to 5 s ahead, then the 30 s mean."""
 
     mean: tuple[float, ...]
     q10: tuple[float, ...]
@@ -37,9 +37,9 @@ class Forecast:
 
 @dataclass(frozen=True)
 class Quality:
-    """The last *count* predictions of the next second since the model was changed.
+    """The accuracy of the last *count* one-second predictions since the model changed.
 
-    Losses are mean absolute errors, free of scale. What cannot be known yet is None.
+    Losses are scale-free mean absolute errors; unknown values are None.
     """
 
     model_loss: float | None
@@ -56,7 +56,7 @@ class _Link:
 
     @property
     def record(self) -> Array:
-        # Kept as bytes, since numpy joins records field by field, many times slower.
+        # Stored as bytes, since numpy concatenates records field by field, much more slowly.
         return numpy.frombuffer(self.state, LINK)
 
 
@@ -67,21 +67,23 @@ class Predictor:
         self._scores: deque[list[float]] = deque(maxlen=_JUDGED_SAMPLES)
 
     def use(self, model: Model | None) -> None:
-        """From the next sample on, predict with *model*, or with the simple experts alone."""
+        """Switch to *model* from the next sample on; None uses only the simple experts."""
         self._model = model
         self._scores.clear()
         for link in self._links.values():
             bands.change_model(link.record)
 
     def observe(self, rates: Mapping[str, float]) -> dict[str, Forecast]:
-        """Take in one second under load of each link, in bytes a second.
+        """Add one saturated second's rate (bytes/s) per link and return the new forecasts.
 
         Raises:
-          ValueError: a rate is negative or not finite. No link has changed.
+          ValueError: a rate is negative or not finite. No link was updated.
         """
         for name, rate in rates.items():
             if not 0 <= rate < math.inf:
-                raise ValueError(f"the rate of the link {name} is {rate}, not zero or more bytes")
+                raise ValueError(
+                    f"the rate of link {name} must be finite and not negative, got {rate}"
+                )
         if not rates:
             return {}
         self._links.update({name: _Link() for name in rates if name not in self._links})
@@ -98,7 +100,7 @@ class Predictor:
         return {name: self._forecast(self._links[name]) for name in rates}
 
     def idle(self, link: str, seconds: float) -> None:
-        """*seconds* more have passed without load: the band widens, a token bucket refills."""
+        """Record idle *seconds* on a link, which widens its band and refills its token bucket."""
         if link in self._links and seconds > 0:
             self._links[link].idle_seconds += seconds
             self._links[link].bucket.idle(seconds)
@@ -110,9 +112,9 @@ class Predictor:
         return self._forecast(self._links[link]) if link in self._links else None
 
     def transfer_time(self, link: str, size: float) -> tuple[float, float, float] | None:
-        """The 10, 50 and 90 % quantiles of the seconds that *size* bytes take.
+        """Predict the 10, 50 and 90 % quantiles of the seconds to send *size* bytes.
 
-        None for a link that has no samples or is expected to carry nothing.
+        Returns None if the link has no samples or is expected to carry nothing.
         """
         if link not in self._links:
             return None
@@ -123,7 +125,7 @@ class Predictor:
         # Links drift beyond the last horizon, so a longer transfer gets a wider band.
         windows = min(max(size / rates[1, -1] / WINDOW, 1), 8)
         rates = rates[1] + (rates - rates[1]) * windows**0.2
-        # An outage ends, though the band of the next 30 s may reach down to nothing.
+        # Outages end, even if the 30 s band reaches down to zero.
         rates = numpy.maximum(rates, 0.05 * rates[1, -1])
         low, median, high = sorted(_seconds(size, row, known.bucket) for row in rates)
         return low, median, high
@@ -141,9 +143,9 @@ class Predictor:
         elif record["jumped"]:
             why = "the rate has just jumped"
         elif record["expert"] == LSTM:
-            why = "no simple expert did clearly better lately"
+            why = "no simple predictor was clearly better recently"
         else:
-            why = "least error lately" + ("" if self._model else "; no model in use")
+            why = "lowest recent error" + ("" if self._model else "; no model in use")
         left = link.bucket.seconds_left(rates[2, 0])
         if link.bucket.throttled and not link.idle_seconds:
             why += "; at the refill rate of a token bucket"
@@ -158,10 +160,10 @@ class Predictor:
 
 
 def _rates(link: _Link) -> Array:
-    """The forecast while tokens last, by head and horizon."""
+    """Return a link's forecast rates by head and horizon, assuming that tokens remain."""
     rates: Array = link.record["forecast"][0].copy()
     if link.idle_seconds:
-        # What set the last second apart has passed.
+        # While idle, the short-term forecast decays to the 30 s one.
         passed = min(link.idle_seconds / WINDOW, 1.0)
         rates += passed * (rates[:, _FROM_NOW[-1:]] - rates)
         if link.bucket.throttled:
@@ -174,7 +176,7 @@ def _rates(link: _Link) -> Array:
 
 
 def _seconds(size: float, rates: Array, bucket: Bucket) -> float:
-    """The time for *size* bytes at these mean *rates* of the next 1, 5 and 30 s."""
+    """Return the seconds to send *size* bytes at the mean *rates* of the next 1, 5 and 30 s."""
     sent = numpy.maximum.accumulate(rates * _LAST[_FROM_NOW])
     seconds = float(numpy.interp(size, [0, *sent], [0, *_LAST[_FROM_NOW]]))
     seconds += float(max(size - sent[-1], 0) / rates[-1])

@@ -1,8 +1,6 @@
-"""Samples of a link: the bytes of one second, and whether the link was saturated. Pure: the caller
-brings the time.
+"""Samples a link's rate each second and detects saturation. Pure: the caller passes the time.
 
-A second in which the sender had too little to send says nothing about the link. Learned as a slow link,
-it would lead to lower limits, and those to slower seconds.
+Application-limited seconds must not be learned: lower limits would cause still slower samples.
 """
 
 from __future__ import annotations
@@ -13,24 +11,23 @@ from novacron.dwcp.link import LinkStatistics
 from novacron.record import Record
 
 BACKLOGGED: Final = 0.85
-"""Share of the looks at which bytes must wait in the kernel."""
+"""Fraction of polls in which the kernel must have unsent bytes."""
 FEWEST_LOOKS: Final = 4
 IDLE: Final = 0.2
-"""Share of their time that streams may have nothing to send."""
+"""The maximum fraction of stream time with nothing to send."""
 
 
 class Sample(Record):
     rate: float
-    """Bytes a second on the wire that the other end acknowledged."""
+    """Acknowledged wire bytes per second."""
     loaded: bool
-    """The link was the limit."""
+    """The link was saturated."""
     in_flight: int = 0
-    """Bytes not acknowledged at its end."""
+    """Unacknowledged bytes at the end of the sample."""
 
 
 class Gauge:
-    """Takes the samples of one link. Call :meth:`look` several times a second, and :meth:`take` after
-    the last."""
+    """Samples one link; call :meth:`poll` several times a second, then :meth:`take_sample`."""
 
     def __init__(self, now: float, statistics: LinkStatistics) -> None:
         self._last = statistics
@@ -41,7 +38,7 @@ class Gauge:
         self._looks = self._backlogged = self._acked = self._busy_us = 0
 
     def look(self, statistics: LinkStatistics) -> None:
-        # By stream: each has counters of its own, and streams come and go.
+        # Per stream, since each has its own counters and streams come and go.
         before = {one.id: (one.acked_bytes, one.busy_us) for one in self._last.streams}
         for stream in statistics.streams:
             acked, busy_us = before.get(stream.id, (0, 0))
@@ -52,7 +49,7 @@ class Gauge:
         self._last = statistics
 
     def take(self, now: float) -> Sample:
-        """A sample of the time since the last one."""
+        """Return the link's rate and saturation since the previous sample."""
         seconds = max(now - self._since, 1e-3)
         first, last, streams = self._first, self._last.counters, self._last.streams
         idle = (last.starved_ns - first.starved_ns + last.limited_ns - first.limited_ns) / 1e9
@@ -60,9 +57,9 @@ class Gauge:
         if any(stream.mover == "tcp" and stream.acked_bytes for stream in streams):
             sent = self._acked
             waited = self._backlogged >= max(FEWEST_LOOKS, BACKLOGGED * self._looks)
-            # Streams that wait for a disk or an encoder are at work too, but their sockets are not.
+            # Streams waiting for a disk or an encoder count as busy, but their sockets do not.
             loaded = (waited or at_work) and self._busy_us >= (1 - IDLE) * seconds * 1e6
-        else:  # RDMA, and version 1: the kernel tells nothing
+        else:  # RDMA and protocol v1 have no TCP statistics
             sent = max(0, last.wire_sent_bytes - first.wire_sent_bytes)
             loaded = at_work and last.sent_bytes > first.sent_bytes
         self._begin(now)

@@ -1,4 +1,4 @@
-"""PBA on a node: each second it samples the links, has them predicted, and sets the rates on them."""
+"""The PBA service: samples the links each second, forecasts them and sets rate limits."""
 
 from __future__ import annotations
 
@@ -29,22 +29,21 @@ if TYPE_CHECKING:
 logger = logging.getLogger("novacron.dwcp")
 
 LOOKS: Final = 8
-"""In a second, at a link that sends."""
+"""For links that are sending."""
 SAVE_EVERY: Final = 10
-"""Seconds."""
 FRESH: Final = 3600
-"""Seconds for which a link is taken to be as it was."""
+"""How long a link's samples stay valid."""
 FEWEST: Final = 3
-"""Fresh samples that a time is promised on."""
+"""Fresh samples required for a transfer time estimate."""
 AT_LIMIT: Final = 0.8
-"""Part of ``dwcp.amst.limit_bps`` from which on that is what bounds the links."""
+"""Fraction of ``dwcp.amst.limit_bps`` above which that limit is the bottleneck."""
 SENDING: Final = 16 << 10
-"""Bytes a second that are more than keep-alives."""
+"""Rates above this are more than keep-alives."""
 _QUIET: Final = Sample(0.0, False)
 
 
 class Pba:
-    """Works while :meth:`run` does; may be asked at any time."""
+    """Predicts and allocates link bandwidth in :meth:`run`; may be queried at any time."""
 
     def __init__(
         self,
@@ -67,27 +66,27 @@ class Pba:
     # For the models ------------------------------------------------------------------------------
 
     async def use(self, model: Model | None) -> None:
-        """Predict with *model* from now on; None: with the simple experts alone."""
+        """Switch the prediction model; None uses only the simple experts."""
         await self._outlook.use(model)
 
     def quality(self) -> dict[str, Any]:
-        """The predictor's, and ``latency_seconds`` of its last call; empty before the first sample."""
+        """Return the predictor's accuracy and last latency; empty before the first sample."""
         return self._outlook.quality
 
     async def series(self) -> dict[str, list[float]]:
-        """By peer, the rate of every loaded second that is stored, the oldest first."""
+        """Return the stored rates of saturated seconds by peer, oldest first."""
         stored = await self._outlook.stored(MOST_ROWS)
         return {peer: [point.rate_bps for point in points] for peer, points in stored.items()}
 
     async def wanted(self) -> None:
-        """Return when there is something to predict."""
+        """Wait until a link first needs a bandwidth prediction."""
         await self._outlook.wanted.wait()
 
-    # For moves -----------------------------------------------------------------------------------
+    # For migrations ------------------------------------------------------------------------------
 
     @contextlib.contextmanager
     def carrying(self, id: str, flow: MoveFlow) -> Iterator[None]:
-        """Within it *flow* has a share of its link."""
+        """Give a migration's *flow* a share of its link for the duration of the context."""
         self._moves[id] = flow
         try:
             yield
@@ -95,15 +94,14 @@ class Pba:
             del self._moves[id]
 
     def attach(self, stream: ByteStream) -> None:
-        """Count *stream* to the move whose id its service ends with, if there is one."""
+        """Add *stream* to the migration whose id ends its service name, if any."""
         flow = self._moves.get(stream.service.rpartition(".")[2])
         if flow is not None and stream.sending is not None:
             flow.add(stream.sending)
 
     async def rate(self, peer: str, size: float) -> Band | None:
-        """Bytes a second of the whole link while it carries *size* bytes; None where it has not been
-        under load lately."""
-        # Samples that end in an outage say nothing about a link that is back.
+        """Predict the link's bytes per second for sending *size* bytes; None without fresh data."""
+        # Samples that end in an outage do not describe a link that has recovered.
         if not self._is_fresh(peer, FEWEST) or not self._outlook.recent[peer][-1].rate_bps:
             return None
         await self._outlook.refresh()
@@ -114,18 +112,18 @@ class Pba:
         return Band(*(max(1.0, size / max(seconds, 1e-12)) for seconds in reversed(took)))
 
     def part(self, peer: str, claim: Claim, rate: Band) -> float:
-        """Which part of a link of *rate* a new *claim* would get beside what is on it now."""
+        """Return the fraction of the link that a new *claim* would get beside current flows."""
         claims = [flow.claim() for flow in self._flows().get(peer, ())]
         return allocate([*claims, claim], rate.low, rate.median)[-1] / rate.median
 
     def backlog(self, peer: str) -> int:
-        """Bytes that are on their way: no limit takes them back, and what is new waits behind them."""
+        """Return the bytes in flight to *peer*, which new data must wait behind."""
         return self._samples.get(peer, _QUIET).in_flight
 
     # For operators -------------------------------------------------------------------------------
 
     async def view(self, history: int) -> list[JsonObject]:
-        """Each link that is open or was under load, with its last *history* samples."""
+        """Return the status of each open or measured link, with its last *history* samples."""
         await self._outlook.refresh()
         flows = self._flows()
         present = {link.peer for link in self._links()}
@@ -150,8 +148,8 @@ class Pba:
     # Each second ---------------------------------------------------------------------------------
 
     async def run(self) -> None:
-        """Until cancelled. Whatever goes wrong in it, transfers go on."""
-        async with self._running:  # the fallback's call may still be at it
+        """Sample, forecast and allocate until cancelled; transfers do not depend on it."""
+        async with self._running:  # the fallback's call may still be running
             try:
                 await self._outlook.load()
                 async with trio.open_nursery() as nursery:
@@ -181,14 +179,14 @@ class Pba:
                 failing = False
             except Exception:
                 if not failing:
-                    logger.exception("the links cannot be predicted; they are shared by weight")
+                    logger.exception("bandwidth prediction failed; sharing links by weight")
                 failing = True
                 for flow in (*self._sent.values(), *self._moves.values()):
                     flow.hold(0)
                 await trio.sleep(1)
 
     async def _sample(self, began: float) -> None:
-        """Watch the links until a second after *began*."""
+        """Poll the links until one second after *began*, then take their samples."""
         gauges = self._gauges = {
             link: self._gauges.get(link) or Gauge(trio.current_time(), link.statistics())
             for link in self._links()
@@ -206,7 +204,7 @@ class Pba:
         samples = {link.peer: gauge.take(trio.current_time()) for link, gauge in gauges.items()}
         limit = self._settings().amst.limit_bps
         if limit and sum(one.rate for one in samples.values()) >= AT_LIMIT * limit:
-            # To those who share it, the node's limit is the link: for each that takes its part of it.
+            # The node's limit is the bottleneck: links that use their share count as saturated.
             for peer, one in samples.items():
                 if one.rate >= AT_LIMIT * limit / max(1, len(sending)):
                     samples[peer] = one._replace(loaded=True)
@@ -235,7 +233,7 @@ class Pba:
                 flow.hold(limit)
 
     def _flows(self) -> dict[str, list[Flow]]:
-        """By peer, the oldest first."""
+        """Return the active flows by peer, oldest first."""
         weights = self._settings().acp.weights
         before, self._sent = self._sent, {}
         for one in self._transfers():
@@ -260,6 +258,10 @@ class Pba:
 
 def _described(known: Prediction | None) -> JsonObject:
     if known is None:
-        return {"band": None, "expert": None, "why": "it has not been full for a second yet"}
+        return {
+            "band": None,
+            "expert": None,
+            "why": "the link has not been saturated for a full second yet",
+        }
     band = {f"{name}_bps": rate for name, rate in known.ahead._asdict().items()}
     return {"band": band, "expert": known.expert, "why": known.why}

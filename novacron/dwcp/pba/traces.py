@@ -1,7 +1,7 @@
-"""Recorded rates of links, in the formats of public data sets, told apart by their content.
+"""Parses link bandwidth traces from public data sets, detecting the format by content.
 
-Measurements within one second are averaged. A second without any is left out, as an idle second is
-on a node: filling it in would invent samples that are easy to predict.
+Measurements within one second are averaged. Seconds without any are omitted, like idle seconds on a
+node: interpolating would invent samples that are easy to predict.
 """
 
 from __future__ import annotations
@@ -36,20 +36,20 @@ _DAY_MS = 86_400_000
 class Trace:
     name: str
     format: str
-    rates: Array  # bytes a second
+    rates: Array  # bytes per second
 
 
 def digest(rates: Array) -> str:
-    """Names samples whatever file they came in, so that a card can say what a model has seen."""
+    """Hash a trace's samples, so that a model card can identify its training data."""
     return hashlib.sha256(numpy.rint(rates).astype("<f8").tobytes()).hexdigest()[:16]
 
 
 def read_traces(path: Path) -> list[Trace]:
-    """The trace in the file *path*, or all below the directory; other files are passed over.
+    """Read the bandwidth traces in file or directory *path*, skipping unrecognised files.
 
     Raises:
       OSError: a file cannot be read.
-      ValueError: there is no trace.
+      ValueError: no trace was found.
     """
     traces = []
     for name, file in files(path).items():
@@ -58,8 +58,7 @@ def read_traces(path: Path) -> list[Trace]:
             traces.append(Trace(name, kind, numpy.asarray(rates, float)))
     if not traces:
         raise ValueError(
-            f"{path} holds no trace of a link; known are {FORMATS},"
-            f" in files of up to {text.readable(LARGEST_FILE)}"
+            f"no bandwidth trace found in {path}; supported formats are {FORMATS}, in files of up to {text.readable(LARGEST_FILE)}"
         )
     return traces
 
@@ -71,7 +70,7 @@ def files(path: Path) -> dict[str, Path]:
 
 
 def read_lines(file: Path) -> list[str]:
-    """The lines that are not empty, in lower case, without quotes and empty cells at their ends."""
+    """Return a file's non-empty lines in lower case, without quotes or trailing separators."""
     if file.stat().st_size > LARGEST_FILE:
         return []
     content = text.as_utf8(file.read_bytes()).decode(errors="replace").lower().replace('"', "")
@@ -100,7 +99,7 @@ def _table(table: Array) -> tuple[str, Sequence[float] | Array]:
     if columns == 2 and rising and table.min() >= 0 and not _grows(table[:, 1]):
         return "time-rate", _by_second(first // 1, table[:, 1] * _BYTES["m"])
     if columns == 1 and rising and first.max() < _DAY_MS:
-        # The last second is not whole.
+        # The last second is incomplete.
         return "mahimahi", numpy.bincount((first // 1000).astype(int))[:-1] * _PACKET_BYTES
     return "", []
 
@@ -114,7 +113,7 @@ def _iperf(reports: Sequence[Sequence[str]]) -> Array:
     sums = [report for report in reports if report[0] == "sum"]
     seconds, rates, reached = [], [], 0.0
     for _, start, end, value, unit in sums or reports:
-        # The totals at the end of a run start over, and span it all.
+        # Skip the summary lines, which span the whole run.
         if float(start) >= reached or float(end) < reached / 2:
             seconds.append(float(start) // 1)
             rates.append(float(value) * _BYTES[unit])

@@ -1,6 +1,6 @@
 """Training of the bandwidth model: truncated backpropagation through time, with Adam.
 
-The same series and seed give the same weights with the same numpy on the same kind of processor.
+The same series and seed give the same weights with the same numpy on the same CPU type.
 """
 
 from __future__ import annotations
@@ -18,17 +18,17 @@ SHORTEST_SERIES = 20
 FEWEST_SAMPLES = 200
 EPOCHS = 30
 
-_PIECE = 1500  # long series are cut, so that their pieces can be replayed side by side
+_PIECE = 1500  # long series are split so that their pieces can be replayed in parallel
 _LANES, _UNROLLED = 64, 24
 _RATE, _DECAY = 0.006, 0.15
 _LEVELS = numpy.array(QUANTILES, numpy.float32)[:, None]
-# Plans rest on the median, and rates are set anew every second.
+# Planning uses the median, and rates are updated every second.
 _IMPORTANCE = numpy.outer([0.15, 1, 2, 1], [4, 0.5, 0.3, 0.3, 0.5, 0.4, 0.5]).astype(numpy.float32)
 _HUBER = 5.0
 
 
 def learned_length(length: int) -> int:
-    """How many samples at the beginning of a series `train` learns from. The rest judges."""
+    """Return how many leading samples of a series are used for training; the rest validate."""
     return length * 4 // 5 if length >= SHORTEST_SERIES else 0
 
 
@@ -39,18 +39,17 @@ def train(
     progress: Callable[[float], None] | None = None,
     epochs: int = EPOCHS,
 ) -> tuple[Model, dict[str, float]]:
-    """A model of the first four fifths of each of *series*, and its figures on the last fifths.
+    """Train a model on the first 80 % of each series; return it with its validation metrics.
 
-    *progress* is called with the share that is done, and may raise to stop the training.
+    *progress* is called with the completed fraction, and may raise to stop the training.
 
     Raises:
-      ValueError: there are too few samples, or one is no rate.
+      ValueError: there are too few samples, or one is negative or not finite.
     """
     usable = [numpy.asarray(rates, float) for rates in series if learned_length(len(rates))]
     if (count := sum(map(len, usable))) < FEWEST_SAMPLES:
         raise ValueError(
-            f"training takes {FEWEST_SAMPLES} seconds of links under load, in series of"
-            f" {SHORTEST_SERIES} or more, and there are {count}"
+            f"training needs {FEWEST_SAMPLES} seconds of saturated link samples, in series of at least {SHORTEST_SERIES}, but found {count}"
         )
     if not all(numpy.isfinite(rates).all() and rates.min() >= 0 for rates in usable):
         raise ValueError("a sample is negative or not finite")
@@ -60,7 +59,7 @@ def train(
 
 
 def judge(model: Model, series: Sequence[Array]) -> dict[str, float]:
-    """How *model* alone, without the gate, predicts the next second of the last fifths."""
+    """Evaluate the ungated model's one-second predictions on the last 20 % of each series."""
 
     def step(links: Array, rates: Array) -> Array:
         bands.advance(links, rates, model)
@@ -85,7 +84,7 @@ def judge(model: Model, series: Sequence[Array]) -> dict[str, float]:
 
 
 def _examples(series: Sequence[Array]) -> list[Array]:
-    """By second: features, the AR's errors, their weights, and whether it continues a series."""
+    """Build per-second training examples: features, AR errors, weights and continuation flags."""
 
     def step(links: Array, rates: Array) -> Array:
         experts.learn(links, rates)
@@ -103,16 +102,16 @@ def _examples(series: Sequence[Array]) -> list[Array]:
         features, base, unit = numpy.split(rows, [FEATURES, -1], axis=1)
         now, sums = numpy.arange(len(rates))[:, None], rates.cumsum()
         sent = sums.take(now + last, mode="clip") - sums.take(now + first - 1, mode="clip")
-        # Within a piece an error counts by its bytes; between pieces, speed does not count.
+        # Weight errors by bytes within a piece, but not by speed between pieces.
         weights = (now + last < len(rates)) * numpy.minimum(unit / unit.mean(), 10)
-        # Many short series teach more than one long one, and restless ones more than flat ones.
+        # Favour short series over long ones, and variable ones over flat ones.
         weights *= (_PIECE / len(rates) * unit.mean() / (rates.mean() + 1)) ** 0.3
         found.append((features, (sent / (last - first + 1) - base) / unit, weights, now > 0))
     return [numpy.concatenate(column, dtype=numpy.float32) for column in zip(*found, strict=True)]
 
 
 def initial_weights(random: numpy.random.Generator) -> dict[str, Array]:
-    """Those of a model that agrees with the AR, and has a band around it."""
+    """Return initial LSTM weights that reproduce the AR prediction with a band around it."""
     weights = {name: numpy.zeros(shape, numpy.float32) for name, shape in SHAPES.items()}
     weights["gates"][:] = random.normal(0, 0.1, SHAPES["gates"])
     weights["gate_bias"][HIDDEN : 2 * HIDDEN] = numpy.linspace(-0.5, 1.5, HIDDEN)
@@ -142,7 +141,7 @@ def _fit(
             square += 0.01 * (slope**2 - square)
             move = mean / (1 - 0.9**step) / (numpy.sqrt(square / (1 - 0.99**step)) + 1e-8)
             weights[name] -= rate * (move + (_DECAY * weights[name] if slope.ndim > 1 else 0))
-        # Some lanes start elsewhere without memory, as a link does when its model is changed.
+        # Restart some lanes elsewhere with no state, as happens to a link when its model changes.
         moved = random.random(_LANES) < 0.1
         places = numpy.where(moved, random.integers(count, size=_LANES), places + _UNROLLED)
         memory[:, moved] = 0
@@ -152,7 +151,7 @@ def _fit(
 
 
 def _loss_slopes(errors: Array) -> Array:
-    """The derivatives of Huber's loss for the mean, and of the pinball loss for the quantiles."""
+    """Return the derivatives of the Huber loss (mean) and the pinball loss (quantiles)."""
     slopes: Array = errors.clip(-_HUBER, _HUBER)
     slopes[..., 1:, :] = (errors[..., 1:, :] > 0) - _LEVELS
     slopes *= _IMPORTANCE
@@ -167,7 +166,7 @@ def gradients(
     counts: Array,
     continues: Array,
 ) -> dict[str, Array]:
-    """The gradients of the summed loss of examples by second and lane. *memory* is carried past them."""
+    """Backpropagate the summed loss over a batch; update the LSTM state *memory* in place."""
     model, tape = Model(weights), []
     hidden, cell = memory
     before, after = numpy.empty((2, len(features), *hidden.shape), hidden.dtype)
