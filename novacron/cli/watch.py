@@ -1,4 +1,4 @@
-"""``--watch``: the output of any command, kept up to date."""
+"""``--watch``: rerun a command and keep its output up to date."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ from novacron.cli.output.tables import cell
 from novacron.errors import ApiError
 
 EVERY = 1.0
-"""Seconds between two looks at what no event tells of."""
+"""For commands that no event wakes up."""
 HOLD = 2.0
-"""Seconds to wait for an event: what changes on other nodes comes without one."""
+"""Short, because changes on other nodes produce no local event."""
 
 
 def redrawn(shown: str, drawn: int, size: os.terminal_size) -> tuple[str, int]:
-    """*shown* over the *drawn* lines above the cursor, and how many it has: never more than fit."""
+    """Return output that replaces the last *drawn* lines with *shown*, and its line count."""
     lines = shown.splitlines()
     if len(lines) >= size.lines > 1:
         hidden = len(lines) - size.lines + 2
@@ -44,10 +44,10 @@ class _Output(io.StringIO):
 
 
 def watch(args: argparse.Namespace) -> int:
-    """Run the command of *args* again and again: in place on a terminal, else printed when it changed.
+    """Rerun a command forever: redraw it on a terminal, otherwise print it when it changes.
 
-    A command whose output has clocks in it says in ``args.essence`` what counts as a change. With
-    ``args.history`` each change stays on the terminal, under its time.
+    A command whose output contains times sets ``args.essence`` to what counts as a change. With
+    ``args.history``, each change stays on the terminal under a timestamp.
     """
     terminal = sys.stdout.isatty()
     history = getattr(args, "history", False)
@@ -65,7 +65,7 @@ def watch(args: argparse.Namespace) -> int:
         return output.getvalue()
 
     follower = Follower(args, say)
-    # A wrong address is an error at once; only a node that has answered is waited for.
+    # A wrong address fails at once; only a node that has responded is waited for.
     shown, seen = follower.first(look), None
     while True:
         essence = getattr(args, "essence", shown)
@@ -84,11 +84,11 @@ def watch(args: argparse.Namespace) -> int:
 
 
 def _wait(args: argparse.Namespace, seen: int | None) -> int | None:
-    """Return when it is time to look again, with the number of the last event."""
+    """Wait until the next refresh is due, and return the number of the last event."""
     if args.woken_by:
         time.sleep(POLL)
         query = "wait=0" if seen is None else f"kind={args.woken_by}&wait={HOLD:g}&after={seen}"
-        # The node may run without machines; if it is away, the next look says so.
+        # The node may have VMs disabled; if it is unreachable, the next refresh reports that.
         with suppress(ApiError):
             return int(client_for(args).get(f"events?{query}")["next"])
     time.sleep(EVERY)

@@ -21,14 +21,13 @@ T = TypeVar("T")
 _PUBLISH = re.compile(
     r"(?:(?P<address>\[[^\]]*\]|[^:\[\]]*):)?(?P<host>[0-9]+):(?P<guest>[0-9]+)(?:/(?P<protocol>\w+))?"
 )
-_PUBLISH_EXAMPLES = "write HOST:GUEST, for example 8080:80, 0.0.0.0:8080:80 or 5353:53/udp"
+_PUBLISH_EXAMPLES = "use HOST:GUEST, for example 8080:80, 0.0.0.0:8080:80 or 5353:53/udp"
 _KEY = re.compile(r"(?:ssh|ecdsa|sk)-\S+\s")
 _LONGEST = 4 * MIB
 
 
 def publish(text: str) -> list[dict[str, Any]]:
-    """The ports of ``8080:80``, ``0.0.0.0:8443:443``, ``[::1]:53:53/udp`` or several with commas; none of
-    ``none``; for argparse."""
+    """Parse a list of published ports, such as ``8080:80,[::1]:53:53/udp``, or ``none``."""
     if text.strip().lower() == "none":
         return []
     return [_published(one) for one in re.split(r"[,;\s]+", text.strip(" ,;"))]
@@ -39,16 +38,16 @@ def _published(text: str) -> dict[str, Any]:
     if match is None:
         hint = _PUBLISH_EXAMPLES
         if re.fullmatch("[0-9]+", text):
-            hint = f"write {text}:{text} for the same port on both sides, or 8080:{text}"
-        raise argparse.ArgumentTypeError(f"{text!r} is no published port: {hint}")
+            hint = f"use {text}:{text} for the same port on both sides, or 8080:{text}"
+        raise argparse.ArgumentTypeError(f"invalid port mapping {text!r}: {hint}")
     protocol = (match["protocol"] or "tcp").lower()
     if protocol not in ("tcp", "udp"):
-        raise argparse.ArgumentTypeError(f"{text!r}: a port is /tcp or /udp")
+        raise argparse.ArgumentTypeError(f"{text!r}: the protocol must be /tcp or /udp")
     host, guest = int(match["host"]), int(match["guest"])
     for port in (host, guest):
         if not 1 <= port <= 65535:
             raise argparse.ArgumentTypeError(
-                f"{text!r}: {port} is no port; they go from 1 to 65535"
+                f"{text!r}: port {port} is not in the range 1 to 65535"
             )
     return {
         "protocol": protocol,
@@ -67,58 +66,57 @@ def _address(text: str, address: str | None) -> str:
         return str(ipaddress.ip_address(address.strip("[]")))
     except ValueError:
         raise argparse.ArgumentTypeError(
-            f"{text!r}: {address} is no IP address of the host; {_PUBLISH_EXAMPLES}"
+            f"{text!r}: {address} is not an IP address; {_PUBLISH_EXAMPLES}"
         ) from None
 
 
 def ready(text: str) -> str:
-    """``started``, ``agent`` or ``tcp:PORT``; for argparse."""
+    """Parse a readiness condition: ``started``, ``agent`` or ``tcp:PORT``."""
     typed = text.strip().lower()
     if typed in ("started", "agent"):
         return typed
     match = re.fullmatch(r"tcp:([0-9]{1,5})", typed)
     if match is None or not 1 <= int(match[1]) <= 65535:
-        raise argparse.ArgumentTypeError(f"{text!r}: write started, agent, or tcp:22 for a port")
+        raise argparse.ArgumentTypeError(f"{text!r}: expected started, agent or tcp:PORT")
     return typed
 
 
 def interval(text: str) -> int:
-    """Seconds of ``5m``, and 0 of ``off``; for argparse."""
+    """Parse a replication interval such as ``5m`` into seconds; ``off`` is 0."""
     if text.strip().lower() in ("off", "no", "none", "never", "0"):
         return 0
     found = seconds(text)
     if found is None or not 1 <= found <= MAX_REPLICATION_INTERVAL_SECONDS:
         raise argparse.ArgumentTypeError(
-            f"{text!r}: write a time from 1s to 7d with its unit, for example 5m, or off"
+            f"{text!r}: expected a duration from 1s to 7d, for example 5m, or off"
         )
     return round(found)
 
 
 def name(text: str) -> str:
-    """A name for something new; for argparse."""
+    """Validate the name of a new VM, disk, snapshot or image."""
     if re.fullmatch(NAME_PATTERN, text):
         return text
     near = re.sub(r"[^A-Za-z0-9.]+", "-", text)[:63].strip("-.")
     example = f", for example {near}" if near else ""
     raise argparse.ArgumentTypeError(
-        f"{text!r} is no name: take letters, digits, - and dots, 63 at most{example}"
+        f"invalid name {text!r}: use up to 63 letters, digits, - and dots{example}"
     )
 
 
 def image_name(text: str) -> str:
-    """The name of an image that the node has; for argparse."""
+    """Validate a reference to an existing image."""
     if re.fullmatch(REFERENCE, text):
         return text
     raise argparse.ArgumentTypeError(
-        f"{text!r} is no image's name; a file is imported first: novacron image import {text}"
+        f"invalid image name {text!r}; import a file first: novacron image import {text}"
     )
 
 
 def read_keys(text: str) -> list[str]:
-    """The public keys that *text* is, or that are in the file of that name.
+    """Return the SSH public keys in *text*, or in the file that it names.
 
-    Raises:
-      ArgumentError: there are none.
+    Raises ArgumentError if there are none.
     """
     from novacron.vm.cloud_init.ssh_keys import read_ssh_key
 
@@ -133,11 +131,7 @@ def read_keys(text: str) -> list[str]:
 
 
 def read_user_data(text: str) -> str:
-    """The file *text*, as cloud-init wants it.
-
-    Raises:
-      ArgumentError: it cannot be read, or cloud-init would not take it.
-    """
+    """Read and validate the cloud-init user data in the file *text*. Raises ArgumentError."""
     from novacron.vm.cloud_init.seed import check_user_data
 
     content = read_file(Path(text).expanduser(), "the user data")
@@ -145,7 +139,7 @@ def read_user_data(text: str) -> str:
 
 
 def _judged(place: str, read: Callable[[], T]) -> T:
-    """The result of *read*; where it refuses, with the *place* that it read."""
+    """Call *read*, converting a validation error to an ArgumentError that names *place*."""
     from novacron.vm.errors import VmInvalidError
 
     try:
@@ -155,26 +149,22 @@ def _judged(place: str, read: Callable[[], T]) -> T:
 
 
 def read_file(path: Path, what: str) -> bytes:
-    """A small file that an option names.
-
-    Raises:
-      ArgumentError: it cannot be read, or is no small one.
-    """
+    """Read a small file given in an option. Raises ArgumentError if unreadable or too large."""
     try:
         with rights.reading(path), path.open("rb") as file:
             content = file.read(_LONGEST + 1)
     except OSError as exc:
-        why = "there is no such file" if isinstance(exc, FileNotFoundError) else exc.strerror or ""
+        why = "no such file" if isinstance(exc, FileNotFoundError) else exc.strerror or ""
     else:
         if len(content) <= _LONGEST:
             return content
-        why = f"it is longer than {_LONGEST // MIB} MiB"
+        why = f"the file exceeds {_LONGEST // MIB} MiB"
     raise ArgumentError(f"cannot read {what} {path}", why=why, remedy="check the path")
 
 
 def label(text: str) -> tuple[str, str]:
-    """``rack=2``; for argparse."""
+    """Parse a label such as ``rack=2`` into its name and value."""
     name, equals, value = text.partition("=")
     if not (name.strip() and equals):
-        raise argparse.ArgumentTypeError(f"{text!r}: write LABEL=VALUE, for example rack=2")
+        raise argparse.ArgumentTypeError(f"{text!r}: expected LABEL=VALUE, for example rack=2")
     return name.strip(), value.strip()

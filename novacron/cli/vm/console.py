@@ -19,7 +19,7 @@ _REPLAY_BYTES = 256 * 1024
 
 
 class Transcript:
-    """The end of what a console has shown, by which a reopened one finds where to resume."""
+    """The tail of the console output shown so far, used to resume after a reconnect."""
 
     def __init__(self) -> None:
         self.tail = b""
@@ -28,8 +28,8 @@ class Transcript:
         self.tail = (self.tail + shown)[-_TAIL_BYTES:]
 
     def unseen(self, replay: bytes) -> bytes:
-        """The part of the node's *replay* that was not shown yet."""
-        # As the node reads its log. A character that is cut in two at either end is left out.
+        """Return the part of the node's *replay* that has not been shown yet."""
+        # Decode as the node does, dropping a character that is split at either end.
         tail = self.tail.decode(errors="replace").strip("\ufffd").encode()
         # The log spans earlier boots, whose output may be the same: the last match counts.
         start = replay.rfind(tail) if tail else -1
@@ -41,8 +41,10 @@ class Transcript:
 
 
 async def show_console(client: NodeClient, path: str, name: str, seen: Transcript) -> int | None:
-    """Pass on what is typed and shown until the operator leaves, the node closes the console or a
-    signal comes; returns the exit status, None if the node closed it. The terminal is as before then."""
+    """Relay the terminal to a VM's console until the user detaches or a signal arrives.
+
+    Return the exit status, or None if the node closed the console. The terminal is restored.
+    """
     modes = Modes()
     left = False
     ended = 0
@@ -51,7 +53,7 @@ async def show_console(client: NodeClient, path: str, name: str, seen: Transcrip
         path += f"?replay={_REPLAY_BYTES}"
     async with open_stream(client, path, f"the console of {name}") as stream:
         if os.isatty(INPUT):
-            print(f"console of {name}: Enter for a prompt, Ctrl-] to leave", file=sys.stderr)
+            print(f"console of {name}: press Enter for a prompt, Ctrl-] to detach", file=sys.stderr)
         with Raw(INPUT) as raw:
             try:
                 async with trio.open_nursery() as nursery:

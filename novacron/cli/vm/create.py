@@ -33,141 +33,139 @@ def register(actions: Subparsers) -> None:
         actions,
         "create",
         create_vm,
-        "create a virtual machine and start it",
-        "Create a virtual machine and start it: from a disk image, an installation medium, or a\n"
-        "kernel. `novacron image import` brings images.",
+        "Create and start a VM",
+        "Create a VM from a disk image, an ISO or a kernel, and start it. Add images with\n`novacron image import`.",
         [
             (
                 "novacron vm create web --image debian-12 --cpus 2 --memory 2G --disk 20G "
                 "--ssh-key ~/.ssh/id_ed25519.pub --publish 8080:80",
-                "from an image; port 8080 of this host is port 80 of the guest",
+                "from an image; forward host port 8080 to guest port 80",
             ),
-            (
-                "novacron vm create box --iso debian-12-netinst.iso --disk 20G",
-                "install from a file",
-            ),
+            ("novacron vm create box --iso debian-12-netinst.iso --disk 20G", "from an ISO"),
             (
                 "novacron vm create small --kernel vmlinuz --initrd initrd.img "
                 "--append 'console=ttyS0'",
                 "boot a kernel",
             ),
-            ("novacron vm create db --image debian-12 --after web --ready tcp:5432", "in an order"),
-            ("novacron vm create db-2 --image debian-12 --away-from db", "on another node than db"),
+            (
+                "novacron vm create db --image debian-12 --after web --ready tcp:5432",
+                "start after web",
+            ),
+            (
+                "novacron vm create db-2 --image debian-12 --away-from db",
+                "on a different node from db",
+            ),
         ],
     )
-    create.add_argument(
-        "name", type=name, metavar="NAME", help="its name, and the guest's host name"
-    )
-    start = create.add_argument_group("what it starts from")
+    create.add_argument("name", type=name, metavar="NAME", help="VM name and guest host name")
+    start = create.add_argument_group("boot source")
     start.add_argument("--image", type=image_name, metavar="IMAGE", help="disk image to clone")
     start.add_argument(
         "--iso",
         metavar="FILE|IMAGE",
-        help="medium to install from: a file of this machine, or an image that the node has",
+        help="ISO to install from: a local file or an imported image",
     )
-    start.add_argument("--kernel", metavar="FILE|IMAGE", help="kernel to start directly")
-    start.add_argument("--initrd", metavar="FILE|IMAGE", help="the kernel's initial file system")
-    start.add_argument("--uefi", action="store_true", help="start with UEFI instead of a BIOS")
+    start.add_argument("--kernel", metavar="FILE|IMAGE", help="kernel to boot directly")
+    start.add_argument("--initrd", metavar="FILE|IMAGE", help="initial RAM disk for the kernel")
+    start.add_argument("--uefi", action="store_true", help="boot with UEFI instead of BIOS")
 
-    hardware = create.add_argument_group("its hardware")
+    hardware = create.add_argument_group("hardware")
     _add_hardware(hardware)
     hardware.add_argument(
         "--disk",
         type=_disk_or_none,
         metavar="SIZE",
-        help="its first disk, for example 20G, or none (default: as large as the image; "
-        f"{_INSTALLATION_DISK} with --iso)",
+        help=f"root disk size, for example 20G, or none (default: the image's size; {_INSTALLATION_DISK} with --iso)",
     )
     hardware.add_argument(
-        "--pool", metavar="POOL", help="storage pool for its disks; `novacron pool` lists them"
+        "--pool", metavar="POOL", help="storage pool for the disks (see `novacron pool`)"
     )
     hardware.add_argument(
         "--bridge",
         metavar="BRIDGE",
-        help="bridge of the host to connect it to (default: a network of its own behind the host)",
+        help="host bridge to attach the NIC to (default: a private NAT network)",
     )
 
-    guest = create.add_argument_group("the guest, by cloud-init")
+    guest = create.add_argument_group("cloud-init")
     guest.add_argument(
         "--ssh-key",
         action="append",
         default=[],
         metavar="FILE|KEY",
-        help="public key that may log in; may be given again",
+        help="SSH public key to authorize (repeatable)",
     )
     guest.add_argument("--user-data", metavar="FILE", help="user data for cloud-init")
 
-    where = create.add_argument_group("where it runs")
+    where = create.add_argument_group("placement")
     where.add_argument(
-        "--on", dest="at_node", metavar="NODE", help="this node (default: the one that is best)"
+        "--on", dest="at_node", metavar="NODE", help="node to run on (default: automatic)"
     )
     add_options(where, "placement")
     where.add_argument(
-        "--dry-run", action="store_true", help="say which node it would go to and why, and end"
+        "--dry-run", action="store_true", help="show the chosen node and why, without creating"
     )
-    add_options(create.add_argument_group("how it is treated"), "policy")
-    create.add_argument("--no-start", action="store_true", help="create it, and leave it stopped")
+    add_options(create.add_argument_group("policy"), "policy")
+    create.add_argument("--no-start", action="store_true", help="do not start the VM")
     add_task_options(create)
 
     clone = add_node_action(
         actions,
         "clone",
         clone_vm,
-        "copy a virtual machine",
-        "Copy a virtual machine: its disks as they are, or as they were at a snapshot. The copy has\n"
-        "its own identity and network address, and no published ports. It takes little space.",
-        [("novacron vm clone web web-2 --start", "a copy that runs")],
+        "Clone a VM",
+        "Clone a VM from its current disks or from a snapshot. The clone has its own identity and MAC\naddress, and no published ports. It shares unchanged data with the original.",
+        [("novacron vm clone web web-2 --start", "clone and start")],
     )
-    clone.add_argument("name", metavar="NAME", help="the VM")
-    clone.add_argument("new", type=name, metavar="NEW", help="the copy's name")
-    clone.add_argument("--snapshot", metavar="SNAPSHOT", help="as it was then (default: as it is)")
-    clone.add_argument("--start", action="store_true", help="start the copy")
+    clone.add_argument("name", metavar="NAME", help="VM name")
+    clone.add_argument("new", type=name, metavar="NEW", help="name of the clone")
+    clone.add_argument(
+        "--snapshot", metavar="SNAPSHOT", help="clone this snapshot, not the current state"
+    )
+    clone.add_argument("--start", action="store_true", help="start the clone")
     add_task_options(clone)
 
     edit = add_node_action(
         actions,
         "edit",
         edit_vm,
-        "change a virtual machine",
-        "Change a virtual machine. What a running one cannot take applies when it is restarted, and\n"
-        "the command says so.",
+        "Change a VM's settings",
+        "Change a VM's settings. Changes that cannot be applied to a running VM take effect at its next\nrestart; the command reports this.",
         [
-            ("novacron vm edit web --memory 4G --cpus 4", "make it larger"),
-            ("novacron vm edit web --publish 8080:80,8443:443", "all ports it is to have"),
+            ("novacron vm edit web --memory 4G --cpus 4", "add memory and vCPUs"),
+            ("novacron vm edit web --publish 8080:80,8443:443", "replace the published ports"),
             ("novacron vm edit web --cpu-model x86-64-v3", "a CPU with AVX2"),
             ("novacron vm edit box --eject", "after an installation"),
-            ("novacron vm edit db --protect", "forbid deleting it"),
+            ("novacron vm edit db --protect", "protect against deletion"),
         ],
     )
-    edit.add_argument("name", metavar="NAME", help="the VM")
+    edit.add_argument("name", metavar="NAME", help="VM name")
     _add_hardware(edit)
     edit.add_argument("--eject", action="store_true", help="eject the ISO")
-    add_options(edit.add_argument_group("where it runs, from its next migration on"), "placement")
-    add_options(edit.add_argument_group("how it is treated"), "policy")
+    add_options(edit.add_argument_group("placement, from the next migration"), "placement")
+    add_options(edit.add_argument_group("policy"), "policy")
     add_quiet_option(edit)
 
     rename = add_node_action(
         actions,
         "rename",
         rename_vm,
-        "give a virtual machine another name",
-        "Give a virtual machine another name. The guest keeps its host name.",
-        [("novacron vm rename web web-old", "make room for a new web")],
+        "Rename a VM",
+        "Rename a VM. The guest keeps its host name.",
+        [("novacron vm rename web web-old", "free the name web")],
     )
-    rename.add_argument("name", metavar="OLD", help="its name now")
-    rename.add_argument("new", type=name, metavar="NEW", help="its new name")
+    rename.add_argument("name", metavar="OLD", help="current name")
+    rename.add_argument("new", type=name, metavar="NEW", help="new name")
     add_quiet_option(rename)
 
     release = add_node_action(
         actions,
         "release-name",
         release_name,
-        "free the name of a VM whose node is lost",
-        "Free the name of a VM whose node does not answer, so that another VM can have it. Nothing is\n"
-        "deleted. If the old VM returns, both have the name: write NAME@NODE, and rename one.",
+        "Release the name of a VM whose node is lost",
+        "Release the name of a VM on an unreachable node, so that another VM can use it. Nothing is\ndeleted. If the old VM returns, both have the name: use NAME@NODE, and rename one.",
         [("novacron vm release-name web", "before web is imported from a backup")],
     )
-    release.add_argument("name", type=name, metavar="NAME", help="the name")
+    release.add_argument("name", type=name, metavar="NAME", help="VM name")
     add_quiet_option(release)
 
 
@@ -178,8 +176,7 @@ def _add_hardware(parser: argparse._ActionsContainer) -> None:
         action="append",
         type=publish,
         metavar="[ADDRESS:]HOST:GUEST[/udp]",
-        help="port of the host that leads to one of the guest, for this host alone unless an address "
-        "is given; may be given again; none: no port",
+        help="forward a host port to a guest port, on loopback unless ADDRESS is given (repeatable); none for no ports",
     )
 
 
@@ -191,15 +188,14 @@ def create_vm(args: argparse.Namespace) -> int:
     if not (args.image or args.iso or args.kernel or args.disk):
         raise ArgumentError(
             f"cannot create {args.name}",
-            why="there is nothing to start it from",
-            remedy="name an image with --image (`novacron image` lists them), a medium with --iso or a "
-            "kernel with --kernel",
+            why="no boot source was given",
+            remedy="give an image with --image (see `novacron image`), an ISO with --iso, or a kernel with --kernel",
         )
     if (args.initrd or args.append) and not args.kernel:
         raise ArgumentError(
             f"cannot create {args.name}",
-            why="--initrd and --append belong to a kernel that is started directly",
-            remedy="name it with --kernel",
+            why="--initrd and --append require a kernel",
+            remedy="add --kernel",
         )
     disk = args.disk
     if disk is None and args.iso and not args.image:
@@ -227,39 +223,39 @@ def create_vm(args: argparse.Namespace) -> int:
 
 
 def _common(args: argparse.Namespace) -> dict[str, Any]:
-    """The request fields that ``create`` and ``edit`` share."""
+    """Return the request fields that ``create`` and ``edit`` share."""
     ports = None if args.publish is None else [one for some in args.publish for one in some]
     return given_settings(args) | {"publish": ports}
 
 
 def _given(body: Mapping[str, Any]) -> dict[str, Any]:
-    """Without what is left to the node."""
+    """Drop the request fields that are None, so that the node uses its defaults."""
     return {name: value for name, value in body.items() if value is not None}
 
 
 def _created(work: Work, task: Task) -> str:
-    """The summary of a new machine: where it is, and how to get in."""
-    # By its id where that is known: a node that was cut off may have a VM of the same name.
+    """Format the result line for a new VM: its node, its ports and how to connect."""
+    # Prefer the id: a partitioned node may have a VM of the same name.
     created = (task.get("result") or {}).get("vm") or {}
     vm = work.follower.get(f"vms/{part(created.get('id') or task['subject'])}", "")
     shown = cell(vm["name"])
-    # A node of an older release does not say where.
+    # Older releases do not report the node.
     several = vm.get("node") and (work.client.node or len(work.follower.get("nodes")["nodes"]) > 1)
     place = f" on {cell(vm['node'])}" if several else ""
     if vm["state"] == "stopped":
-        return f"{shown} is created{place}; `novacron vm start {shown}` starts it"
+        return f"created {shown}{place}; start it with `novacron vm start {shown}`"
     look = "console" if vm["display"] == "none" else "screen"
-    return f"{shown} runs{place}{published(vm)}; `novacron vm {look} {shown}` shows it"
+    return f"{shown} is running{place}{published(vm)}; connect with `novacron vm {look} {shown}`"
 
 
 def published(vm: Mapping[str, Any]) -> str:
-    """`` at 127.0.0.1:8080 -> 80``, or nothing."""
+    """Format a VM's published ports as `` at 127.0.0.1:8080 -> 80``, or "" if it has none."""
     places = ", ".join(map(port_text, vm.get("publish") or ()))
     return f" at {places}" if places else ""
 
 
 def port_text(one: Mapping[str, Any]) -> str:
-    """``127.0.0.1:8080 -> 80``."""
+    """Format a published port as ``127.0.0.1:8080 -> 80``."""
     address = join_address(cell(one["host_address"]), one["host_port"])
     suffix = "/udp" if one["protocol"] == "udp" else ""
     return f"{address} -> {one['guest_port']}{suffix}"
@@ -281,7 +277,7 @@ def edit_vm(args: argparse.Namespace) -> int:
     if not body:
         raise ArgumentError(
             f"cannot change {args.name}",
-            why="no option says what to change",
+            why="no changes were given",
             remedy="see `novacron vm edit --help`; for example --memory 4G",
         )
     vm = client_for(args).patch(f"vms/{part(args.name)}", body)
@@ -289,8 +285,8 @@ def edit_vm(args: argparse.Namespace) -> int:
         print(as_json(vm))
     elif not args.quiet:
         shown = cell(vm["name"])
-        later = f"; `novacron vm restart {shown}` brings it into effect"
-        print(f"{shown} is changed{later if vm['restart_needed'] else ''}")
+        later = f"; run `novacron vm restart {shown}` to apply the change"
+        print(f"updated {shown}{later if vm['restart_needed'] else ''}")
     return 0
 
 
@@ -299,7 +295,7 @@ def rename_vm(args: argparse.Namespace) -> int:
     if args.json:
         print(as_json(vm))
     elif not args.quiet:
-        print(f"{cell(args.name)} is now {cell(vm['name'])}")
+        print(f"renamed {cell(args.name)} to {cell(vm['name'])}")
     return 0
 
 
@@ -309,5 +305,5 @@ def release_name(args: argparse.Namespace) -> int:
         print(as_json(released))
     elif not args.quiet:
         nodes = ", ".join(cell(vm["node"]) for vm in released["vms"])
-        print(f"the name {cell(args.name)} is released from {nodes}; no VM was deleted")
+        print(f"released the name {cell(args.name)} from {nodes}; no VM was deleted")
     return 0

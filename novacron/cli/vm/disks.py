@@ -1,4 +1,4 @@
-"""``novacron vm disk``: more disks, larger disks, fewer disks."""
+"""``novacron vm disk``: add, resize and remove a VM's disks."""
 
 from __future__ import annotations
 
@@ -25,41 +25,33 @@ def register(actions: Subparsers) -> None:
     disk = add_group(
         actions,
         "disk",
-        "add, resize and remove disks",
-        "Add, resize and remove disks of a virtual machine. `novacron vm show` lists them.",
+        "Add, resize and remove a VM's disks",
+        "Add, resize and remove a VM's disks. `novacron vm show` lists them.",
         [
-            ("novacron vm disk add web data 100G", "another disk"),
-            ("novacron vm disk resize web root 40G", "a larger first disk"),
+            ("novacron vm disk add web data 100G", "add a disk"),
+            ("novacron vm disk resize web root 40G", "grow the root disk"),
         ],
     )
     add = add_node_action(
         disk,
         "add",
         add_disk,
-        "add an empty disk",
+        "Add an empty disk to a VM",
         "Add an empty disk. The guest sees its name as the serial number: /dev/disk/by-id/virtio-NAME.",
-        [
-            (
-                "novacron vm disk add web data 100G",
-                "100 GiB, of which none is used before it is written",
-            )
-        ],
+        [("novacron vm disk add web data 100G", "100 GiB, thin-provisioned")],
     )
     _add_names(add, new=True)
     add.add_argument(
         "size", type=sizes.disk, metavar="SIZE", help=f"for example 100G; {sizes.HELP}"
     )
-    add.add_argument(
-        "--pool", metavar="POOL", help="where it lies (default: where the machine does)"
-    )
+    add.add_argument("--pool", metavar="POOL", help="storage pool (default: the VM's pool)")
 
     resize = add_node_action(
         disk,
         "resize",
         resize_disk,
-        "make a disk larger",
-        "Make a disk larger. The guest's file system grows by cloud-init at its next start, or by its\n"
-        "own tools. A disk cannot shrink.",
+        "Grow a disk",
+        "Grow a disk. cloud-init grows the guest's file system at the next start, or use the guest's own\ntools. A disk cannot shrink.",
         [
             ("novacron vm disk resize web root 40G", "to 40 GiB"),
             ("novacron vm disk resize web root +10G", "by 10 GiB"),
@@ -67,32 +59,32 @@ def register(actions: Subparsers) -> None:
     )
     _add_names(resize, new=False)
     resize.add_argument(
-        "size", type=_growth, metavar="SIZE", help="its new size, 40G, or how much more, +10G"
+        "size", type=_growth, metavar="SIZE", help="new size (40G) or increase (+10G)"
     )
 
     remove = add_node_action(
         disk,
         "remove",
         remove_disk,
-        "remove a disk",
-        "Remove a disk. Its content goes to the trash; `novacron trash purge` frees the space at once.",
-        [("novacron vm disk remove web data", "`novacron trash restore` attaches it again")],
+        "Remove a disk from a VM",
+        "Remove a disk and move it to the trash. `novacron trash purge` frees the space immediately.",
+        [("novacron vm disk remove web data", "undo with `novacron trash restore`")],
     )
     _add_names(remove, new=False)
     add_shared_options(disk)
 
 
 def _add_names(parser: argparse.ArgumentParser, *, new: bool) -> None:
-    parser.add_argument("name", metavar="NAME", help="the machine")
+    parser.add_argument("name", metavar="NAME", help="VM name")
     if new:
-        parser.add_argument("disk", type=name, metavar="DISK", help="the disk's name")
+        parser.add_argument("disk", type=name, metavar="DISK", help="disk name")
     else:
-        parser.add_argument("disk", metavar="DISK", help="the disk's name; the first one is root")
+        parser.add_argument("disk", metavar="DISK", help="disk name; the first disk is root")
     add_task_options(parser)
 
 
 def _growth(text: str) -> tuple[bool, int]:
-    """Whether it is added, and the bytes; for argparse."""
+    """Parse ``40G`` or ``+10G`` into whether the size is relative, and the bytes."""
     typed = text.strip()
     return typed.startswith("+"), sizes.disk(typed.removeprefix("+"))
 
@@ -104,7 +96,7 @@ def add_disk(args: argparse.Namespace) -> int:
     with Work(args) as work:
         return work.carry_out(
             [lambda client: client.post(f"vms/{part(args.name)}/disks", body)],
-            lambda task: f"{cell(task['subject'])} has the disk {args.disk} of {size(args.size)}",
+            lambda task: f"added disk {args.disk} ({size(args.size)}) to {cell(task['subject'])}",
         )
 
 
@@ -120,12 +112,12 @@ def resize_disk(args: argparse.Namespace) -> int:
         except NodeRefusedError as refusal:
             if "grow_bytes" not in str(refusal):
                 raise
-            # An older node takes only the new size.
+            # Older nodes accept only an absolute size.
             return client.patch(path, {"size_bytes": wanted + _size_now(client, args)})
 
     with Work(args) as work:
         return work.carry_out(
-            [start], lambda task: f"{cell(args.disk)} of {cell(task['subject'])} is larger"
+            [start], lambda task: f"resized disk {cell(args.disk)} of {cell(task['subject'])}"
         )
 
 
@@ -137,8 +129,8 @@ def _size_now(client: NodeClient, args: argparse.Namespace) -> int:
     names = ", ".join(str(disk["name"]) for disk in disks if disk["kind"] == "disk")
     raise ArgumentError(
         f"{args.name} has no disk {args.disk}",
-        why=f"it has {names}" if names else "it has none",
-        remedy="name one of those" if names else "add one with `novacron vm disk add`",
+        why=f"available disks: {names}" if names else "the VM has no disks",
+        remedy="choose one of them" if names else "add one with `novacron vm disk add`",
     )
 
 
@@ -148,6 +140,6 @@ def remove_disk(args: argparse.Namespace) -> int:
         return work.carry_out(
             [lambda client: client.delete(path)],
             lambda task: with_notes(
-                f"{cell(task['subject'])} has no disk {cell(args.disk)} any more", task
+                f"removed disk {cell(args.disk)} from {cell(task['subject'])}", task
             ),
         )

@@ -1,4 +1,4 @@
-"""``novacron vm migrate``: machines to another node, running or not."""
+"""``novacron vm migrate``: live and offline migration of VMs to another node."""
 
 from __future__ import annotations
 
@@ -24,61 +24,59 @@ def register(actions: Subparsers) -> None:
         actions,
         "migrate",
         migrate_vms,
-        "move virtual machines to another node",
-        "Move virtual machines to another node of the cluster, with their disks. Those that run go on\n"
-        "running: they stand still for a moment while they change over. What fails leaves them where\n"
-        "they are.",
+        "Migrate VMs to another node",
+        "Migrate VMs and their disks to another node. Running VMs are migrated live, with a brief\ndowntime at the switch-over. If a migration fails, the VM stays on its source node.",
         [
-            ("novacron vm migrate web --to node-b", "while it runs"),
+            ("novacron vm migrate web --to node-b", "migrate live"),
+            ("novacron vm migrate web --to node-b --dry-run", "check and estimate the duration"),
             (
-                "novacron vm migrate web --to node-b --dry-run",
-                "whether it fits, and how long it takes",
+                "novacron vm migrate web --to node-b --by 18:00",
+                "throttle other traffic to finish by then",
             ),
-            ("novacron vm migrate web --to node-b --by 18:00", "others on the link make room"),
-            ("novacron vm migrate web --cancel", "leave it where it is"),
+            ("novacron vm migrate web --cancel", "cancel the migration"),
         ],
     )
-    migrate.add_argument("names", nargs="+", metavar="NAME", help="the machines")
-    migrate.add_argument("--to", metavar="NODE", help="the other node: its name, id or address")
+    migrate.add_argument("names", nargs="+", metavar="NAME", help="VM names")
+    migrate.add_argument("--to", metavar="NODE", help="destination node: name, id or address")
     migrate.add_argument(
-        "--offline", action="store_true", help="shut running ones down, and start them there"
+        "--offline", action="store_true", help="shut down, migrate, and start again"
     )
     migrate.add_argument(
         "--max-downtime",
         type=standstill,
         default=None,
         metavar="TIME",
-        help="how long they may stand still: 100ms, 1s (default: 300ms)",
+        help="maximum downtime: 100ms, 1s (default: 300ms)",
     )
     migrate.add_argument(
         "--limit",
         type=rate,
         default=None,
         metavar="RATE",
-        help="most for their memory: 1G, 800Mbit",
+        help="rate limit for copying memory: 1G, 800Mbit",
     )
     migrate.add_argument(
         "--by",
         type=coming,
         metavar="TIME",
-        help="when they are to be there: 18:00, 10m; others on the link make room",
+        help="deadline: 18:00, 10m; other traffic on the link is throttled to meet it",
     )
     migrate.add_argument(
         "--floor",
         type=rate,
         metavar="RATE",
-        help="what others on the link leave to each at least: 20M, 200Mbit",
+        help="minimum bandwidth to reserve for each migration: 20M, 200Mbit",
     )
-    migrate.add_argument("--dry-run", action="store_true", help="say what would be done, and end")
-    migrate.add_argument("--cancel", action="store_true", help="end a move that is under way")
+    migrate.add_argument("--dry-run", action="store_true", help="show the plan without migrating")
+    migrate.add_argument("--cancel", action="store_true", help="cancel a running migration")
     add_task_options(migrate)
 
 
 def standstill(text: str) -> float:
-    """Seconds of ``100ms`` or ``1.5s``; for argparse."""
+    """Parse a maximum downtime such as ``100ms`` or ``1.5s`` into seconds."""
     found = seconds_of(text.strip())
     if found is None or not 0.001 <= found <= 60:
-        raise argparse.ArgumentTypeError("write 100ms or 1.5s; at most 60s")
+        raise argparse.ArgumentTypeError("expected a time from 1ms to 60s, such as 100ms or 1.5s")
     return found
 
 
@@ -87,10 +85,10 @@ def migrate_vms(args: argparse.Namespace) -> int:
         return _cancel(args)
     if args.to is None:
         raise ArgumentError(
-            "no node is named", remedy="give one with --to; `novacron nodes` lists them"
+            "no destination node given", remedy="add --to NODE; `novacron nodes` lists the nodes"
         )
     if args.limit and args.floor and args.floor > args.limit:
-        raise ArgumentError("the floor is above the limit", remedy="lower --floor or raise --limit")
+        raise ArgumentError("--floor exceeds --limit", remedy="lower --floor or raise --limit")
     options = {"max_downtime": args.max_downtime, "limit_bps": args.limit, "floor_bps": args.floor}
     body = {"to": args.to, "offline": args.offline}
     body |= {name: value for name, value in options.items() if value is not None}
@@ -105,18 +103,16 @@ def migrate_vms(args: argparse.Namespace) -> int:
 
 
 def _deadline(args: argparse.Namespace) -> dict[str, float]:
-    """From now: the node's clock may differ from this one."""
+    """Return ``--by`` as a relative request field, since the node's clock may differ."""
     return {} if args.by is None else {"deadline_seconds": max(0.001, args.by - time.time())}
 
 
 def moved(task: Task) -> str:
-    """Where a machine is, and what its move was like."""
+    """Format a finished migration: destination, duration and downtime."""
     result = task["result"]
-    text = (
-        f"{cell(task['subject'])} is on {cell(result['node'])}, after {seconds(result['seconds'])}"
-    )
+    text = f"migrated {cell(task['subject'])} to {cell(result['node'])} in {seconds(result['seconds'])}"
     if "downtime_seconds" in result:
-        text += f"; it stood still for {result['downtime_seconds'] * 1000:.0f} ms"
+        text += f"; downtime {result['downtime_seconds'] * 1000:.0f} ms"
     if "promise" in result:
         text += f"\n  {_came(result['promise'])}"
     return text
@@ -125,10 +121,10 @@ def moved(task: Task) -> str:
 def _came(promise: Mapping[str, Any]) -> str:
     parts = []
     if promise["seconds_low"] is not None:
-        word = "promised" if promise["promised"] else "not promised, but expected"
+        word = "guaranteed" if promise["promised"] else "not guaranteed, but expected"
         parts.append(f"{word} in {span(promise['seconds_low'], promise['seconds_high'])}")
     if (early := promise["early_seconds"]) is not None:
-        parts.append(f"{seconds(abs(early))} {'before' if early >= 0 else 'AFTER'} its deadline")
+        parts.append(f"{seconds(abs(early))} {'before' if early >= 0 else 'AFTER'} the deadline")
     if promise["floor_bps"]:
         parts.append(
             f"{size(promise['rate_bps'])}/s, with a floor of {size(promise['floor_bps'])}/s"
@@ -150,16 +146,16 @@ def _plan(args: argparse.Namespace, body: dict[str, Any]) -> int:
 
 
 def _show(plan: Mapping[str, Any]) -> None:
-    how = "while it runs" if plan["live"] else "stopped"
+    how = "live" if plan["live"] else "offline"
     verb = "can" if plan["fits"] else "cannot"
-    text = f"{cell(plan['vm'])} {verb} go to {cell(plan['node'])} {how}"
+    text = f"{cell(plan['vm'])} {verb} migrate {how} to {cell(plan['node'])}"
     if plan["seconds"] is not None:
         if plan.get("seconds_low") is None:  # a node of an older release
             text += f", in about {seconds(plan['seconds'])}"
         else:
             text += f", in {span(plan['seconds_low'], plan['seconds_high'])}"
         if plan["live"]:
-            text += f", and would stand still for about {seconds(plan['downtime_seconds'])}"
+            text += f", with a downtime of about {seconds(plan['downtime_seconds'])}"
     print(text)
     parts = {"disks": plan["disk_bytes"], "memory": plan["memory_bytes"]}
     parts |= {"snapshots": plan["snapshot_bytes"], "images": plan["image_bytes"]}
@@ -169,19 +165,17 @@ def _show(plan: Mapping[str, Any]) -> None:
     if plan["link_bytes_per_second"] is not None:
         link = f"{size(plan['link_bytes_per_second'])}/s"
         if "link_predicted" in plan:
-            link += ", predicted" if plan["link_predicted"] else ", tried for a moment"
+            link += ", predicted" if plan["link_predicted"] else ", briefly measured"
         if plan["live"]:
             link += f"; the guest writes {size(plan['written_bytes_per_second'])}/s to its memory"
             if plan["seconds"] is None:
-                link += ": it will be slowed down until that fits, or stay here"
+                link += ": the guest will be throttled until the migration converges, or stay here"
         rows.append(("link", link))
     if plan.get("promised") is not None:
-        said = (
-            "yes, also if the link is slow"
-            if plan["promised"]
-            else "NO, the link may not give that"
+        verdict = (
+            "yes, even if the link is slow" if plan["promised"] else "NO, link may be too slow"
         )
-        rows.append(("promised", said))
+        rows.append(("guaranteed", verdict))
     for name, said in rows:
         print(f"  {cell(name):<10} {cell(said)}")
 
@@ -204,16 +198,16 @@ def _cancel(args: argparse.Namespace) -> int:
     vms = {name: client.get(f"vms/{part(name)}", "") for name in args.names}
     cancelled = []
     for name, vm in vms.items():
-        # The task is where the machine is.
+        # The task runs on the VM's node.
         where = f"nodes/{part(vm['node'])}/" if vm.get("node") else ""
         active = client.get(f"{where}tasks?state=active")["tasks"]
         task = next((task for task in active if _moves(task, vm)), None)
         if task is None:
-            raise ArgumentError(f"{name} is not on its way anywhere")
+            raise ArgumentError(f"{name} is not being migrated")
         cancelled.append(client.post(f"tasks/{part(task['id'])}/cancel", None))
         if not args.json and not args.quiet:
             place = f"on {cell(vm['node'])}" if vm.get("node") else "here"
-            print(f"{cell(vm['name'])} stays {place}")
+            print(f"migration cancelled; {cell(vm['name'])} stays {place}")
     if args.json:
         print(as_json({"tasks": cancelled}))
     return 0

@@ -1,4 +1,4 @@
-"""``novacron vm place``, and where a new machine would go."""
+"""``novacron vm place``, and the display of placement decisions."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from novacron.cli.task_progress import FAILED, Work
 from novacron.cli.vm.migrate import moved
 
 _FAR = 1e5
-"""Seconds from which on a distance is that to a node which nothing is known about."""
+"""A distance of at least this much means that the latency to the node is unknown."""
 
 
 def register(actions: Subparsers) -> None:
@@ -23,17 +23,15 @@ def register(actions: Subparsers) -> None:
         actions,
         "place",
         place_vm,
-        "move a virtual machine to the node that is best for it",
-        "Move a virtual machine to the node where it would run best, and leave it where it is if that is\n"
-        "there. With --dry-run show all nodes: the best one first, what decided, and why others will not\n"
-        "do.",
+        "Migrate a VM to the best node for it",
+        "Migrate a VM to the best node for it, unless it is already there. With --dry-run, rank all nodes\nand show the deciding criterion and why nodes are excluded.",
         [
-            ("novacron vm place db --dry-run", "where it would run best, and why"),
-            ("novacron vm place db", "and move it there"),
+            ("novacron vm place db --dry-run", "show the best node and why"),
+            ("novacron vm place db", "migrate the VM there"),
         ],
     )
-    place.add_argument("name", metavar="NAME", help="the machine")
-    place.add_argument("--dry-run", action="store_true", help="say what would be done, and end")
+    place.add_argument("name", metavar="NAME", help="VM name")
+    place.add_argument("--dry-run", action="store_true", help="rank the nodes without migrating")
     add_task_options(place)
 
 
@@ -57,7 +55,7 @@ def place_vm(args: argparse.Namespace) -> int:
 
 
 def show_placement(args: argparse.Namespace, placement: Mapping[str, Any]) -> int:
-    """Returns the exit status: whether any node will do."""
+    """Print a placement decision; return a failure status if no node is suitable."""
     if args.json:
         print(as_json(placement))
     else:
@@ -68,7 +66,7 @@ def show_placement(args: argparse.Namespace, placement: Mapping[str, Any]) -> in
 def readable(placement: Mapping[str, Any]) -> str:
     candidates = placement["candidates"]
     by = list(candidates[0]["costs"]) if candidates else []
-    columns = ("node", "full", *(_COLUMNS[name] for name in by if name in _COLUMNS), "why not")
+    columns = ("node", "load", *(_COLUMNS[name] for name in by if name in _COLUMNS), "why not")
     rows: list[list[Any]] = [
         [
             one["node"],
@@ -82,15 +80,15 @@ def readable(placement: Mapping[str, Any]) -> str:
     rows += [[one["node"], *blank, one["why"]] for one in placement["excluded"]]
     name = cell(placement["vm"])
     said = (
-        f"{name} runs best on {cell(placement['node'])}: {reason(placement)}"
+        f"the best node for {name} is {cell(placement['node'])}: {reason(placement)}"
         if placement["node"]
-        else f"no node can take {name}"
+        else f"no node can host {name}"
     )
     return f"{table(columns, rows, prose=True)}\n\n{said}"
 
 
-_COLUMNS = {"distance": "away", "fetching": "to fetch"}
-"""The criteria for a node. How full it is has a column of its own."""
+_COLUMNS = {"distance": "latency", "fetching": "to fetch"}
+"""Headings of the placement criteria. A node's load has its own column."""
 
 
 def _cost(name: str, value: float) -> str:
@@ -102,16 +100,16 @@ def _cost(name: str, value: float) -> str:
 
 
 def reason(placement: Mapping[str, Any]) -> str:
-    """The deciding criterion, worded as the end of a sentence."""
+    """Explain why the best node beat the runner-up, as the end of a sentence."""
     candidates = placement["candidates"]
     if len(candidates) < 2:
-        return "no other node will do"
+        return "no other node is suitable"
     best, second = candidates[:2]
     other = cell(second["node"])
-    shares = f"{best['share']:.0%} full with it, {other} {second['share']:.0%}"
+    shares = f"{best['share']:.0%} full with the VM, {other} {second['share']:.0%}"
     return {
-        "distance": f"it is closer to the machines it works with than {other}",
-        "lifetime": f"it is expected to stay in use longer than {other} anyway",
-        "fullness": f"nodes are filled one after the other as far as they may be ({shares})",
-        "fetching": f"{other} would have to fetch more",
-    }.get(placement["decided_by"], f"{other} is as good, and comes later by name")
+        "distance": f"that node is closer to the related VMs than {other}",
+        "lifetime": f"that node is expected to stay in use longer than {other}",
+        "fullness": f"nodes are filled one at a time up to their limit ({shares})",
+        "fetching": f"{other} would have to fetch more data",
+    }.get(placement["decided_by"], f"{other} is equally good, but sorts later by name")

@@ -15,19 +15,16 @@ from novacron.cli.stored import Subparsers, duration
 from novacron.cli.task_progress import FAILED, Task, Work, with_notes
 from novacron.errors import ApiError
 
-_FORCE = "end it at once, without asking the guest"
+_FORCE = "power off immediately, without a guest shutdown"
 
 
 def register(actions: Subparsers) -> None:
-    _add_task_action(
-        actions, "start", "start virtual machines", "Start virtual machines.", "runs", "web db"
-    )
+    _add_task_action(actions, "start", "Start VMs", "Start VMs.", "is running", "web db")
     stop = _add_task_action(
         actions,
         "stop",
-        "stop virtual machines",
-        "Ask the guests to shut down, and wait until they have. One that does not answer in time goes\n"
-        "on running, and the command says so.",
+        "Stop VMs",
+        "Ask the guests to shut down, and wait until they have. A guest that does not shut down in time\nkeeps running, and the command reports this.",
         "is stopped",
         "web db",
     )
@@ -38,40 +35,35 @@ def register(actions: Subparsers) -> None:
         type=duration,
         default=None,
         metavar="TIME",
-        help="how long the guest may take: 90s, 5m (default: 60s)",
+        help="shutdown timeout: 90s, 5m (default: 60s)",
     )
     restart = _add_task_action(
         actions,
         "restart",
-        "restart virtual machines",
-        "Shut the guests down and start them again, with what `novacron vm edit` changed.",
-        "runs again",
+        "Restart VMs",
+        "Shut the guests down and start them again, applying pending `novacron vm edit` changes.",
+        "was restarted",
         "web",
     )
     restart.add_argument("-f", "--force", action="store_true", help=_FORCE)
     delete = _add_task_action(
         actions,
         "delete",
-        "delete virtual machines for good",
-        "Delete virtual machines with their disks and snapshots. One that runs is refused without\n"
-        "--force.",
-        "is deleted",
+        "Delete VMs permanently",
+        "Delete VMs with their disks and snapshots. Deleting a running VM requires --force.",
+        "was deleted",
         "web",
     )
-    delete.add_argument("-f", "--force", action="store_true", help="also one that runs")
+    delete.add_argument("-f", "--force", action="store_true", help="delete even if running")
 
     for name, help, description in (
-        (
-            "pause",
-            "halt virtual machines where they are",
-            "Halt virtual machines where they are. They keep their memory, and use no processor.",
-        ),
-        ("resume", "let paused virtual machines go on", "Let paused virtual machines go on."),
+        ("pause", "Pause VMs", "Pause VMs. They keep their memory and use no CPU time."),
+        ("resume", "Resume paused VMs", "Resume paused VMs."),
     ):
         action = add_node_action(
             actions, name, change_vms, help, description, [(f"novacron vm {name} web", help)]
         )
-        action.add_argument("names", nargs="+", metavar="NAME", help="the machines")
+        action.add_argument("names", nargs="+", metavar="NAME", help="VM names")
         add_quiet_option(action)
 
 
@@ -86,7 +78,7 @@ def _add_task_action(
         description,
         [(f"novacron vm {name} {example}", help)],
     )
-    parser.add_argument("names", nargs="+", metavar="NAME", help="the machines")
+    parser.add_argument("names", nargs="+", metavar="NAME", help="VM names")
     add_task_options(parser)
     return parser
 

@@ -16,18 +16,16 @@ def register(actions: Subparsers) -> None:
         actions,
         "recover",
         recover_vm,
-        "run a dead node's VM on another node",
-        "Run a VM of a node that is down on another node, from a shared pool or from its replica. The\n"
-        "guest boots as after a power cut. Its old node must be removed, or confirmed to be off; if that\n"
-        "node returns, it gives the VM up.",
+        "Recover a failed node's VM on another node",
+        "Start a VM of a failed node on another node, from a shared pool or from its replica. The guest\nboots as after a power failure. The old node must be removed or confirmed to be off; if it\nreturns, it releases the VM.",
         [
             ("novacron vm recover db --on node-b", "after `novacron node remove` of its node"),
             ("novacron vm recover db --on node-b --node-is-off", "its node may return later"),
         ],
     )
-    parser.add_argument("name", metavar="NAME", help="the VM")
+    parser.add_argument("name", metavar="NAME", help="VM name")
     parser.add_argument(
-        "--on", dest="at_node", metavar="NODE", help="the node to run it on (default: this one)"
+        "--on", dest="at_node", metavar="NODE", help="destination node (default: this node)"
     )
     parser.add_argument(
         "--node-is-off",
@@ -35,9 +33,9 @@ def register(actions: Subparsers) -> None:
         help="confirm that the VM's host is powered off; two copies would destroy its disks",
     )
     choice = parser.add_mutually_exclusive_group()
-    choice.add_argument("--no-start", action="store_true", help="leave it stopped")
+    choice.add_argument("--no-start", action="store_true", help="do not start the VM")
     choice.add_argument(
-        "--forget", action="store_true", help="only take it off the list, and leave its files"
+        "--forget", action="store_true", help="only unlist the VM, and keep its files"
     )
     add_task_options(parser)
 
@@ -47,7 +45,7 @@ def recover_vm(args: argparse.Namespace) -> int:
         result, name = task["result"], cell(task["subject"])
         if args.forget:
             return f"{name} is no longer listed; its files are untouched"
-        line = f"{name} {'runs' if result['running'] else 'is stopped'} on {cell(result['node'])}"
+        line = f"{name} {'is running' if result['running'] else 'is stopped'} on {cell(result['node'])}"
         if result["copied_at"]:
             line += f", from its replica of {clock(result['copied_at'], precise=True)}"
         return with_notes(line, task)

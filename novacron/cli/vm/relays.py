@@ -1,4 +1,4 @@
-"""Between a port of a guest, or its screen, and this machine."""
+"""Relays a guest's TCP port or VNC screen to the local host."""
 
 from __future__ import annotations
 
@@ -19,17 +19,16 @@ INPUT, OUTPUT = 0, 1
 
 
 async def relay_standard(client: NodeClient, path: str, what: str) -> None:
-    """Standard input to the stream at *path*, and what comes back to standard output, until the other
-    side has ended.
+    """Relay standard input and output over the stream at *path* until the guest closes it.
 
     Raises:
-      StreamBrokenError: it was cut short, or ended while there was input left to send.
+      StreamBrokenError: The stream broke, or ended with input left unsent.
     """
     unsent = False
 
     async def pass_on(stream: Stream) -> None:
         nonlocal unsent
-        # The receiving side reports a broken stream, after it has written all that did arrive.
+        # The receiving task reports a broken stream, after writing all that did arrive.
         with suppress(StreamBrokenError):
             while data := await read_input(INPUT):
                 unsent = True
@@ -45,7 +44,7 @@ async def relay_standard(client: NodeClient, path: str, what: str) -> None:
         raise StreamBrokenError(
             f"not all input was sent to {what}",
             why="the guest closed the connection first",
-            remedy="look at the program that listens there",
+            remedy="check the program that listens on that port",
         )
 
 
@@ -60,7 +59,7 @@ async def _copy_to(stream: Stream, write: Callable[[bytes], Awaitable[None]]) ->
 async def serve_screen(
     client: NodeClient, path: str, what: str, listeners: list[trio.SocketListener]
 ) -> None:
-    """Give each viewer that connects to *listeners* a stream of its own, until interrupted."""
+    """Serve each VNC viewer that connects to *listeners* on its own stream, until interrupted."""
 
     async def serve(viewer: trio.SocketStream) -> None:
         try:
@@ -79,17 +78,13 @@ async def serve_screen(
                 if isinstance(error, ApiError):
                     print_error(error)
         except* trio.BrokenResourceError:
-            print(f"novacron: a viewer of {what} went away", file=sys.stderr)
+            print(f"novacron: a viewer of {what} disconnected", file=sys.stderr)
 
     await trio.serve_listeners(serve, listeners)
 
 
 async def open_listeners(port: int | None) -> list[trio.SocketListener]:
-    """On the loopback address: the *port*, or the first free one of those that viewers know.
-
-    Raises:
-      OSError: the port is taken, or all are.
-    """
+    """Listen on loopback at *port*, or at the first free VNC port. Raises OSError if taken."""
     first, last = (port, port) if port is not None else (5900, 5999)
     for number in range(first, last + 1):
         try:

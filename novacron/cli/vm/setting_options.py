@@ -15,7 +15,7 @@ from novacron.vm.settings import LONGEST_CPU_MODEL, SETTINGS, Declaration, Group
 
 
 def add_options(container: argparse._ActionsContainer, group: Group) -> None:
-    """Add the options of *group*. One that is not given is None."""
+    """Add the options of the settings in *group*; each defaults to None."""
     for one in SETTINGS.values():
         option = one.setting.option
         if option is None or option.group != group:
@@ -28,7 +28,7 @@ def add_options(container: argparse._ActionsContainer, group: Group) -> None:
 
 
 def given_settings(args: argparse.Namespace) -> dict[str, Any]:
-    """The request fields of the options that were given."""
+    """Return the request fields for the setting options that were given."""
     found = {}
     for one in SETTINGS.values():
         if one.setting.option is not None and (value := getattr(args, one.name)) is not None:
@@ -37,7 +37,7 @@ def given_settings(args: argparse.Namespace) -> dict[str, Any]:
 
 
 def _parsing(one: Declaration) -> dict[str, Any]:
-    """The arguments of ``add_argument`` that follow from the setting's type."""
+    """Derive the keyword arguments of ``add_argument`` from a setting's type."""
     kind = get_origin(one.type) or one.type
     if kind is bool:
         return {"action": argparse.BooleanOptionalAction}
@@ -55,7 +55,7 @@ def _parsing(one: Declaration) -> dict[str, Any]:
 def _whole_number(limits: Mapping[str, int], text: str) -> int:
     least, most = limits.get("ge", 0), limits.get("le", limits.get("lt", 2**53) - 1)
     if not text.isdecimal() or not least <= int(text) <= most:
-        raise argparse.ArgumentTypeError(f"{text!r}: write a whole number from {least} to {most}")
+        raise argparse.ArgumentTypeError(f"{text!r}: expected an integer from {least} to {most}")
     return int(text)
 
 
@@ -63,7 +63,7 @@ def _cpu_model(text: str) -> str:
     model = ",".join(part.strip() for part in text.split(","))
     if not re.fullmatch(SETTINGS["cpu_model"].setting.limits["pattern"], model):
         raise argparse.ArgumentTypeError(
-            f"{text!r}: write one CPU model and its flags, separated by commas, in at most "
+            f"{text!r}: expected one CPU model and its flags, separated by commas, in at most "
             f"{LONGEST_CPU_MODEL} characters: x86-64-v3, or Haswell,+pcid"
         )
     return model
@@ -80,4 +80,4 @@ _PARSERS: Mapping[str, Callable[[str], Any]] = {
     "ready": ready,
     "replicate_seconds": interval,
 }
-"""For settings that people write otherwise than the API takes them, as with a unit."""
+"""Parsers for settings whose command line form differs from the API's, e.g. by a unit."""

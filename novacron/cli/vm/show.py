@@ -24,33 +24,33 @@ def register(actions: Subparsers) -> None:
         actions,
         "list",
         list_vms,
-        "list the virtual machines",
-        "List the virtual machines of all nodes of the cluster. The address is where its host publishes\n"
-        "the guest, or the guest's own. A node that does not answer within a second is named, and its\n"
-        "machines are shown as they were known last. With --json, `vms` are those of the node that is\n"
-        "asked, and `elsewhere` those of the others.",
+        "List VMs",
+        "List the VMs of all nodes. ADDRESS is the first published port, or else the guest's own address.\nA node that does not respond within a second is reported, and its VMs are shown with their last\nknown state. With --json, `vms` holds the connected node's VMs and `elsewhere` the others.",
         [
             ("novacron vm list", "a table"),
-            ("novacron vm list --watch", "kept up to date, until Ctrl-C"),
-            ("novacron vm list --node node-b", "those of one node"),
-            ("novacron vm list --json | jq -r '.vms[].name'", "for scripts: this node's"),
-            ("novacron vm list --json | jq -r '.vms[], .elsewhere[] | .name'", "all nodes'"),
+            ("novacron vm list --watch", "refresh until Ctrl-C"),
+            ("novacron vm list --node node-b", "on one node only"),
+            ("novacron vm list --json | jq -r '.vms[].name'", "names on this node"),
+            (
+                "novacron vm list --json | jq -r '.vms[], .elsewhere[] | .name'",
+                "names on all nodes",
+            ),
         ],
     )
-    listing.add_argument("--here", action="store_true", help="only those of the node that is asked")
+    listing.add_argument("--here", action="store_true", help="only the connected node's VMs")
 
     show = add_node_action(
         actions,
         "show",
         show_vms,
-        "show everything about a virtual machine",
-        "Show everything the node knows about a virtual machine.",
+        "Show the details of a VM",
+        "Show a VM's settings and state.",
         [
-            ("novacron vm show web", "for people"),
+            ("novacron vm show web", "human-readable"),
             ("novacron vm show web --json | jq .state", "for scripts"),
         ],
     )
-    show.add_argument("name", metavar="NAME", help="the machine")
+    show.add_argument("name", metavar="NAME", help="VM name")
 
 
 def list_vms(args: argparse.Namespace) -> int:
@@ -68,12 +68,12 @@ def list_vms(args: argparse.Namespace) -> int:
 
 
 def _read(get: Callable[[str], Any], here: object) -> Any:
-    """The machines of all nodes, or with *here* of the one that is asked."""
+    """Fetch the VMs of all nodes or, with *here*, of the connected node."""
     if not here:
         try:
             return get("cluster/vms")
         except NodeLacksError:
-            # Its release is older than this command: it was upgraded and not restarted yet.
+            # The node runs an older release: it was upgraded but not restarted yet.
             pass
     return get("vms")
 
@@ -90,7 +90,7 @@ def _listed(answer: Mapping[str, Any]) -> str:
     notes = [
         f"{cell(vm['name'])} is {cell(vm['state'])}: {cell(vm['why'])}"
         for vm in vms
-        # Of those on a node that does not answer the line about the node says enough.
+        # VMs on an unreachable node are covered by the note about that node.
         if vm["why"] and (vm["state"] != "unknown" or vm.get("stranded"))
     ]
     notes += [
@@ -100,13 +100,13 @@ def _listed(answer: Mapping[str, Any]) -> str:
     ]
     missing = {node["name"] for node in nodes if node["status"] != "up"}
     notes += [
-        f"{cell(vm['name'])} was taken over from {cell(vm['taken_from'])}, which is lost"
+        f"{cell(vm['name'])} failed over from {cell(vm['taken_from'])}, which is lost"
         for vm in vms
         if vm.get("taken_from") in missing
     ]
     notes += [_missing(node, vms) for node in nodes if node["status"] != "up"]
     if not vms:
-        return "\n".join(["no virtual machines; `novacron vm create` makes one", *notes])
+        return "\n".join(["no VMs; create one with `novacron vm create`", *notes])
     if nodes:
         rows = [[*_row(vm), vm["node"]] for vm in vms]
         lines = [table((*_COLUMNS, "node"), rows)]
@@ -116,15 +116,15 @@ def _listed(answer: Mapping[str, Any]) -> str:
 
 
 def _missing(node: Mapping[str, Any], vms: list[Vm]) -> str:
-    """A note about a node whose machines cannot be read now."""
+    """Return the note about a node whose VMs cannot be listed now."""
     name = cell(node["name"])
     if node["status"] == "older":
-        return f"{name} runs {cell(node['version'])}: its machines are listed there alone"
+        return f"{name} runs {cell(node['version'])}: its VMs can only be listed on that node"
     if node["heard_at"] is None and any(vm.get("node") == node["name"] for vm in vms):
-        return f"{name} does not answer: its VMs are as the cluster has them on record"
+        return f"{name} is unreachable: its VMs are shown from the cluster state"
     if node["heard_at"] is None:
-        return f"{name} does not answer: {cell(node['why'])}; it is not known which machines it has"
-    return f"{name} does not answer: its machines are as they were {latest(node['heard_at'])}"
+        return f"{name} is unreachable: {cell(node['why'])}; its VMs are unknown"
+    return f"{name} is unreachable: its VMs are shown as last seen {latest(node['heard_at'])}"
 
 
 def _row(vm: Vm) -> list[Any]:
@@ -140,7 +140,7 @@ def _row(vm: Vm) -> list[Any]:
 
 
 def _address(vm: Vm) -> str | None:
-    """The first way to it, and how many more there are."""
+    """Format a VM's first published port or address, with a count of the others."""
     places = [port_text(one).replace(" ", "") for one in vm["publish"]] or vm["addresses"]
     if not places:
         return None
@@ -155,7 +155,7 @@ def show_vms(args: argparse.Namespace) -> int:
 
 
 def readable(vm: Vm) -> dict[str, Any]:
-    """Sizes with their units, times of the clock, and nothing that says nothing."""
+    """Prepare a VM or image for display: format sizes and times, and drop empty fields."""
     shown: dict[str, Any] = {}
     for name, value in vm.items():
         if value in (None, "", [], {}) and name not in ("pid", "addresses"):
@@ -171,7 +171,7 @@ _LABELS = {
     "used_bytes": "used",
     "replicate_seconds": "replicate",
     "possible_loss_seconds": "possible_loss",
-    "sent_bytes": "last_round",
+    "sent_bytes": "last_sync",
 }
 
 

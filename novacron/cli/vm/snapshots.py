@@ -19,17 +19,16 @@ def register(actions: Subparsers) -> None:
         actions,
         "snapshot",
         take_snapshot,
-        "keep a virtual machine as it is now",
-        "Keep a virtual machine as it is now: its disks and, while it runs, its memory. The machine is\n"
-        "paused for the moment that this takes.",
-        [("novacron vm snapshot web before-upgrade", "go back with `novacron vm restore`")],
+        "Create a snapshot of a VM",
+        "Create a snapshot of a VM's disks and, if it is running, its memory. The VM is paused briefly.",
+        [("novacron vm snapshot web before-upgrade", "revert with `novacron vm restore`")],
     )
-    snapshot.add_argument("name", metavar="NAME", help="the machine")
-    snapshot.add_argument("snapshot", type=name, metavar="SNAPSHOT", help="the snapshot's name")
+    snapshot.add_argument("name", metavar="NAME", help="VM name")
+    snapshot.add_argument("snapshot", type=name, metavar="SNAPSHOT", help="snapshot name")
     snapshot.add_argument(
         "--no-memory",
         action="store_true",
-        help="only the disks, as after a power failure; quicker and smaller",
+        help="disks only (crash-consistent); faster and smaller",
     )
     add_task_options(snapshot)
 
@@ -37,28 +36,27 @@ def register(actions: Subparsers) -> None:
         actions,
         "restore",
         restore_snapshot,
-        "take a virtual machine back to a snapshot",
-        "Take a virtual machine back to a snapshot. Later writes and disks go to the trash; other\n"
-        "snapshots stay. With a snapshot of the memory it runs on from there.",
-        [("novacron vm restore web before-upgrade", "as if nothing had happened")],
+        "Restore a VM to a snapshot",
+        "Restore a VM to a snapshot. Later writes and disks move to the trash; other snapshots are kept.\nIf the snapshot includes memory, the VM resumes from that point.",
+        [("novacron vm restore web before-upgrade", "undo the upgrade")],
     )
-    restore.add_argument("name", metavar="NAME", help="the machine")
-    restore.add_argument("snapshot", metavar="SNAPSHOT", help="the snapshot's name")
+    restore.add_argument("name", metavar="NAME", help="VM name")
+    restore.add_argument("snapshot", metavar="SNAPSHOT", help="snapshot name")
     add_task_options(restore)
 
     listing = add_node_action(
         actions,
         "snapshots",
         list_snapshots,
-        "list or delete the snapshots of a virtual machine",
-        "List the snapshots of a virtual machine, or delete one.",
+        "List or delete a VM's snapshots",
+        "List a VM's snapshots, or delete one.",
         [
-            ("novacron vm snapshots web", "what there is, and how large"),
+            ("novacron vm snapshots web", "list the snapshots and their sizes"),
             ("novacron vm snapshots web --delete before-upgrade", "free its space"),
         ],
     )
-    listing.add_argument("name", metavar="NAME", help="the machine")
-    listing.add_argument("--delete", metavar="SNAPSHOT", help="delete this one")
+    listing.add_argument("name", metavar="NAME", help="VM name")
+    listing.add_argument("--delete", metavar="SNAPSHOT", help="delete this snapshot")
     add_task_options(listing)
 
 
@@ -69,8 +67,7 @@ def take_snapshot(args: argparse.Namespace) -> int:
         return work.carry_out(
             [lambda client: client.post(path, body)],
             lambda task: (
-                f"kept as {args.snapshot}; `novacron vm restore {cell(task['subject'])} "
-                f"{args.snapshot}` goes back to it"
+                f"created snapshot {args.snapshot}; restore it with `novacron vm restore {cell(task['subject'])} {args.snapshot}`"
             ),
         )
 
@@ -81,21 +78,21 @@ def restore_snapshot(args: argparse.Namespace) -> int:
         return work.carry_out(
             [lambda client: client.post(path, {"snapshot": args.snapshot})],
             lambda task: with_notes(
-                f"{cell(task['subject'])} is as it was at {cell(args.snapshot)}", task
+                f"restored {cell(task['subject'])} to snapshot {cell(args.snapshot)}", task
             ),
         )
 
 
 def list_snapshots(args: argparse.Namespace) -> int:
     if args.delete and args.watch:
-        raise NodeRefusedError("--delete and --watch do not go together", remedy="leave one out")
+        raise NodeRefusedError("--delete and --watch cannot be combined", remedy="omit one of them")
     if args.delete:
         path = f"vms/{part(args.name)}/snapshots/{part(args.delete)}"
         with Work(args) as work:
             return work.carry_out(
                 [lambda client: client.delete(path)],
                 lambda task: with_notes(
-                    f"{cell(task['subject'])} has no snapshot {cell(args.delete)} any more", task
+                    f"deleted snapshot {cell(args.delete)} of {cell(task['subject'])}", task
                 ),
             )
     snapshots = client_for(args).get(f"vms/{part(args.name)}", "")["snapshots"]

@@ -1,4 +1,4 @@
-"""The operator's terminal while it belongs to a guest, and as it was afterwards."""
+"""Puts the terminal in raw mode for a guest's console, and restores it afterwards."""
 
 from __future__ import annotations
 
@@ -12,16 +12,16 @@ from typing import Self
 LEAVE = 0x1D
 """Ctrl-]."""
 LEAVE_ENCODED = (b"\x1b[93;5u", b"\x1b[27;5;93~")
-"""Ctrl-] of terminals that a program of the guest has asked to spell keys out."""
+"""Ctrl-] as sent by terminals on which the guest has enabled extended key reporting."""
 
 _SWITCH = re.compile(rb"\x1b(?:\[\?([0-9;]+)([hl])|\[([<>=])[0-9;]*u|([=>]))")
 _LONGEST_SWITCH = 32
 _ON_AT_FIRST = frozenset({b"7", b"25"})
-"""Lines wrap, and the cursor shows."""
+"""Line wrapping and cursor visibility."""
 _UNDONE = frozenset(
     b"1 7 9 25 47 1000 1002 1003 1004 1005 1006 1015 1016 1047 1049 2004 2026".split()
 )
-"""Modes that make a shell unusable when they stay: the other screen, mouse reports, a hidden cursor."""
+"""Modes that would break the shell: alternate screen, mouse reporting, hidden cursor."""
 
 
 class Modes:
@@ -34,7 +34,7 @@ class Modes:
         self._rest = b""
 
     def follow(self, output: bytes) -> None:
-        """*output* is about to be shown."""
+        """Track the mode changes in guest *output* that is about to be shown."""
         text = self._rest + output
         end = 0
         for match in _SWITCH.finditer(text):
@@ -48,12 +48,12 @@ class Modes:
                 self._keys = max(0, self._keys + {b">": 1, b"<": -1}.get(keys, 0))
             else:
                 self._keypad = keypad == b"="
-        # A switch may be cut in two.
+        # An escape sequence may be split across chunks.
         start = text.rfind(b"\x1b", max(end, len(text) - _LONGEST_SWITCH))
         self._rest = text[start:] if start >= 0 else b""
 
     def undo(self) -> bytes:
-        """The escape sequences that reset these modes."""
+        """Return the escape sequences that reset the changed modes."""
         parts = [b"\x1b[<u" * self._keys, b"\x1b>" if self._keypad else b""]
         parts += [
             b"\x1b[?%s%s" % (number, b"h" if number in _ON_AT_FIRST else b"l")
@@ -63,15 +63,14 @@ class Modes:
 
 
 class Raw:
-    """Every key goes to whoever reads *descriptor*, also Ctrl-C; as before at the end of ``with``.
-    Nothing happens to what is no terminal."""
+    """A context manager that puts a terminal in raw mode; a no-op for other descriptors."""
 
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
         self._before = termios.tcgetattr(descriptor) if os.isatty(descriptor) else None
 
     def set(self) -> None:
-        """Again after a stop: the shell has set the terminal for itself."""
+        """Enable raw mode; also needed after SIGCONT, since the shell has reset the terminal."""
         if self._before is not None:
             tty.setraw(self._descriptor, termios.TCSANOW)
 
@@ -86,12 +85,12 @@ class Raw:
         traceback: TracebackType | None,
     ) -> None:
         if self._before is not None:
-            # Without the keys that nobody has read: they were for the guest, not for the shell.
+            # Discard unread input: it was meant for the guest, not the shell.
             termios.tcsetattr(self._descriptor, termios.TCSAFLUSH, self._before)
 
 
 def split_at_leave(typed: bytes) -> tuple[bytes, bool]:
-    """The part of *typed* that goes to the guest, and whether the operator leaves."""
+    """Return the input before the detach key, and whether that key was pressed."""
     ends = [typed.find(key) for key in (bytes([LEAVE]), *LEAVE_ENCODED)]
     first = min((end for end in ends if end >= 0), default=-1)
     return (typed, False) if first < 0 else (typed[:first], True)

@@ -1,4 +1,4 @@
-"""Copies of the database: made before a migration, restored after damage or a failed boot.
+"""SQLite backups: taken before a migration, restored after corruption or a failed boot.
 
 All functions block; call them in a worker thread.
 """
@@ -29,7 +29,7 @@ from novacron.database.sqlite.schema import read_state
 from novacron.errors import DatabaseError
 
 COPY_PAGES = 1024
-"""Pages copied between two reports of progress: 4 MiB, some milliseconds."""
+"""Pages copied between two progress reports: 4 MiB, a few milliseconds."""
 
 
 def backup_directory(database: Path) -> Path:
@@ -43,7 +43,7 @@ def make_backup(
     *,
     progress: Callable[[str], None] | None = None,
 ) -> Path:
-    """Copy *database*, open as *raw*, consistently and durably; the copy's path.
+    """Write a consistent, durable backup of *database*, open as *raw*; return its path.
 
     The name is ``<database>-<UTC time>-v<revision>.db``, so that names sort by age.
 
@@ -62,7 +62,7 @@ def make_backup(
     with temporary_database(directory / f".{target.name}.tmp") as temporary:
         with mapped_errors(target), closing(sqlite3.connect(temporary)) as copy:
             raw.backup(copy, pages=COPY_PAGES, progress=report)
-            # A backup stands alone: one file, no log beside it.
+            # A backup is a single file, without a write-ahead log.
             copy.execute("PRAGMA journal_mode=DELETE").close()
         sync_file(temporary)
         rename_durably(temporary, target)
@@ -70,7 +70,7 @@ def make_backup(
 
 
 def list_backups(database: Path) -> list[Path]:
-    """Newest first."""
+    """Return the paths of the database's backups, newest first."""
     directory = backup_directory(database)
     prefix = f"{database.stem}-"
     with contextlib.suppress(FileNotFoundError):
@@ -84,13 +84,13 @@ def list_backups(database: Path) -> list[Path]:
 
 
 def prune_backups(database: Path, keep: int) -> None:
-    """Remove all but the *keep* newest."""
+    """Delete all but the *keep* newest backups."""
     for old in list_backups(database)[keep:]:
         old.unlink(missing_ok=True)
 
 
 def newest_good_backup(database: Path, node_id: str) -> Path | None:
-    """The newest copy that is intact, of this node and not newer than the code; or None."""
+    """Return the newest intact backup of this node with a supported schema, or None."""
     for candidate in list_backups(database):
         try:
             with closing(open_reader(candidate)) as raw:
@@ -113,17 +113,16 @@ def prepare_copy(backup: Path, database: Path) -> Path:
 
 
 def undo_migration(arguments: Mapping[str, Any]) -> None:
-    """The undo handler ``restore_backup``: bring back the database as it was before a migration.
+    """Restore the backup taken before a schema migration (undo handler ``restore_backup``).
 
-    Does nothing if the migration never committed (the database still has the old revision), if it
-    was undone already, if the backup is gone, or if another file has taken the place of the one that
-    was migrated (an operator restored a backup). Called by the engine when a boot fails after the
-    migration, perhaps in a later process.
+    Does nothing if the migration never committed, was already undone, the backup is missing, or an
+    operator has replaced the migrated file. The boot engine calls this when a boot fails after the
+    migration, possibly in a later process.
     """
     backup, database = Path(arguments["backup"]), Path(arguments["database"])
     if not backup.is_file():
         return
-    # A copy has the same time of creation; a file that replaced the database has its own.
+    # A backup has the same creation time as its database; an unrelated replacement does not.
     created = "SELECT created FROM node_identity"
     born = _peek(backup, created)
     if born and _peek(database, created) not in ([], born):
@@ -133,7 +132,7 @@ def undo_migration(arguments: Mapping[str, Any]) -> None:
 
 
 def _peek(database: Path, sql: str) -> list[Any]:
-    """The rows of *sql*; none if *database* cannot be read."""
+    """Run *sql* read-only and return its rows, or none if *database* is unreadable."""
     try:
         with closing(open_reader(database)) as raw:
             return raw.execute(sql).fetchall()
