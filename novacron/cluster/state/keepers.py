@@ -158,8 +158,7 @@ class KeeperList:
         return reports
 
     async def ask_all(self) -> bool:
-        """Exchange voter lists with all connected peers; return whether there are any and all
-        replied."""
+        """Exchange voter lists with all connected peers; return whether some exist and all replied."""
         connected = {session.node_id for session in self._network.sessions()}
         return bool(connected) and len(await self.survey(connected)) == len(connected)
 
