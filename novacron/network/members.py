@@ -68,8 +68,7 @@ class Members:
         self._removed: dict[str, Member] = {}
         """Tombstones: gossip about the same or an earlier incarnation is ignored."""
         self.removed_by_operator: set[str] = set()
-        """Removed nodes that an operator declared gone. Others were merely replaced, and may still
-        run VMs."""
+        """Nodes that an operator removed; other removed nodes may still be running VMs."""
         self._removals_to_probe: dict[str, tuple[Member, bool]] = {}
         """Removed nodes that still have a session, which may be dead."""
         self._replaced: set[str] = set()

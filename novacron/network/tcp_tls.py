@@ -240,8 +240,7 @@ class TlsListener:
         self.address = listening.address
 
     async def accept(self) -> TlsIncoming:
-        """Accept a connection. Raises AcceptExhaustedError, AcceptAbortedError or, once closed,
-        trio.ClosedResourceError."""
+        """Accept the next connection; raise AcceptExhaustedError or AcceptAbortedError on failure."""
         try:
             connection, address = await self._listening.accept()
         except OSError as exc:

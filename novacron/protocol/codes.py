@@ -9,8 +9,7 @@ from novacron.errors import LocalProtocolError, NetworkError, RemoteProtocolErro
 
 PROTOCOL_MINIMUM = 1
 PROTOCOL_MAXIMUM = 1
-"""The frame header has its own ``FRAMING_VERSION``, since every version must be able to read a
-Hello."""
+"""The frame header has its own ``FRAMING_VERSION``, so that every version can read a Hello."""
 
 FEATURE_REQUESTS = 1 << 0
 """Request and Response may be sent."""
