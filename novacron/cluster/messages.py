@@ -58,8 +58,7 @@ class Sign(Record):
     certificate: bytes
     """The requester's current certificate (DER)."""
     proof: Signature
-    """Signature of the request by that certificate's key (ECDSA, SHA-256), so any peer may forward
-    it."""
+    """Signature of the request (ECDSA, SHA-256), so that any peer may forward it."""
     passed_on: bool
 
     def signed_text(self) -> bytes:

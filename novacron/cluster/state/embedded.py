@@ -245,7 +245,7 @@ def _head(raw: sqlite3.Connection) -> Head:
 
 
 def _present(raw: sqlite3.Connection) -> Head:
-    """Read the head row, raising StateAwayError if the state has migrated to etcd."""
+    """Read the head row, raising StateUnavailableError if the state has migrated to etcd."""
     head = _head(raw)
     if head.moved:
         raise StateAwayError("the local state file", why="the state has migrated to etcd")

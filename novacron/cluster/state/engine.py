@@ -63,7 +63,7 @@ class EngineWatch(Protocol):
 
         Raises:
           StateCompactedError: see :class:`~novacron.cluster.state.store.Watch`.
-          StateAwayError: the endpoint was lost; open a new watch.
+          StateUnavailableError: the endpoint was lost; open a new watch.
         """
         ...
 
@@ -78,8 +78,8 @@ def next_epoch(epoch: int) -> int:
 class Engine(Protocol):
     """One endpoint of the cluster state.
 
-    A call raises StateAwayError if it had no effect and StateUnknownError if it may have. Either
-    way it can be retried on another engine.
+    A call raises StateUnavailableError if it had no effect and StateUnknownError if it may have.
+    Either way it can be retried on another engine.
     """
 
     @property
