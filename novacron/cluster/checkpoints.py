@@ -39,8 +39,7 @@ _MISFITS = Counter(
 
 
 KEPT: Final = 5_000
-"""Per node: 17 days at five-minute intervals, 1.5 MB at 310 bytes each. The newest covers the whole
-log; older ones date a rewrite."""
+"""Per node: 17 days at five-minute intervals, 1.5 MB. Older ones serve to date a rewrite."""
 QUERY_TIMEOUT: Final = 5.0
 
 _MAY_CHANGE: Final = (

@@ -11,8 +11,7 @@ from novacron.cluster.state.store import Delete, Expect, Put, Revision
 PREFIX: Final = "c/"
 """Common to all collections, so that one watch covers them."""
 VOTERS_ONLY_PREFIX: Final = "c/trust/"
-"""Records that grant access. Only voters may change them, so that a non-voter's key is not enough
-to create a token or admit a host."""
+"""Records that grant access; only voters may change them, or any node could create a token."""
 
 
 class SharedRecord(BaseModel):

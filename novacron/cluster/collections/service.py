@@ -107,7 +107,7 @@ class Collections:
         """Read a record and its revision, for use as a commit condition.
 
         Raises:
-          StateAwayError: there is no quorum.
+          StateUnavailableError: there is no quorum.
           StateInvalidError: this release cannot read the record.
         """
         entry = await self._store.get(collection.prefix + key, within=within)

@@ -13,8 +13,7 @@ from novacron.cluster.state.store import Entry, Expect, Put, Revision, StateStor
 logger = logging.getLogger("novacron.fence")
 
 BEATS: Final = "beat/"
-"""Followed by the node id. The value is :data:`FENCED`, or the counter and, if not the default, a
-space and the lease in seconds."""
+"""Followed by the node id. The value is ``COUNTER[ LEASE_SECONDS]`` or :data:`FENCED`."""
 FENCED: Final = b"fenced"
 LOOK_EVERY: Final = 1.0
 
