@@ -57,16 +57,15 @@ def ask(
     """Send a join token and CSR (PEM); return the response and the CA certificate. Blocks.
 
     Args:
-      confirm: Called with the server's chain once verified, before anything is sent. May raise to
-        abort.
+      confirm: Called with the verified chain before anything is sent. May raise to abort.
 
     Raises:
       AuthorityUnreachableError: no response; a retry may succeed.
-      NotTheInterfaceError: another service listens on the port.
+      WrongEndpointError: another service listens on the port.
       WrongAuthorityError: the server's CA does not match the token; nothing was sent.
       ClockSetBackError, CertificateError: its certificate is not valid by this host's clock.
       JoinRefusedError: the server rejected the request.
-      JoinAnswerError: the response is invalid.
+      JoinResponseError: the response is invalid.
     """
     where = join_address(host, port)
     with _connect(host, port, where) as connection, _ended_in_time(connection, where):
