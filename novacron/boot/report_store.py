@@ -121,7 +121,7 @@ class ReportStore:
             raise ReportNotFoundError(
                 f"no unique boot report matches {selector!r}",
                 why=f"{len(matches)} boot ids have this prefix",
-                remedy=f"choose one of {known}" if known else "boot once first",
+                remedy=f"choose one of {known}" if known else "boot the node first",
                 key="boot.keep_reports",
             )
         return self.read(matches[0])
