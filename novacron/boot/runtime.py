@@ -1,8 +1,8 @@
-"""Runs components: attempts, retries, fallbacks. Decides no policy.
+"""Runs components, with retries and fallbacks. Policy is left to the caller.
 
-One task runs a component from its first attempt until it has been shut down. The caller of ``launch``
-(a phase of the boot, or the supervisor) is told once, through ``settled``, when the start is over,
-whatever the outcome; ``unit.state`` says which.
+One task runs a component from its first attempt to its shutdown. The caller of ``launch`` (a boot
+phase or the supervisor) gets one ``settled`` callback when startup ends; ``unit.state`` has the
+outcome.
 """
 
 from __future__ import annotations
@@ -23,15 +23,16 @@ from novacron.errors import BootError, UnavailableError
 from novacron.retry import Backoff
 
 NONCRITICAL_SHARE = 2 / 3
-"""The share of a phase's remaining time that a component may use unless it is critical. The
-rest is for its fallback and for those that wait for it: a dispensable component that hangs must not
-take indispensable ones down with it."""
+"""The fraction of a phase's remaining time that a non-critical component may use.
+
+The rest is reserved for its fallback and dependents, so that its hang cannot fail critical ones.
+"""
 
 Settled = Callable[[Unit], None]
 
 
 class StoppedError(BootError, UnavailableError):
-    """A start was given up because the node stops or rolls back."""
+    """A component's startup was cancelled because the node is stopping or rolling back."""
 
     code = "boot.stopped"
 
@@ -39,8 +40,8 @@ class StoppedError(BootError, UnavailableError):
 class Runtime:
     """The units of one node and the nursery they live in.
 
-    *origin* is the kernel's start of this process on Trio's clock; every recorded time counts from
-    it. ``on_lost`` is called when a component that was ready ended unasked.
+    *origin* is the process start on Trio's clock; all recorded times are relative to it.
+    ``on_lost`` is called when a ready component ends unexpectedly.
     """
 
     def __init__(
@@ -57,19 +58,19 @@ class Runtime:
         self.booting = True
         self.phase_deadline = math.inf
         self.closing = False
-        """The boot was given up or the node stops: phases launch nothing more."""
+        """Whether the boot was aborted or the node is stopping; phases then launch nothing."""
         self.on_lost: Callable[[Unit, BaseException], None] = lambda unit, error: None
         self.on_ended: Callable[[Unit], None] | None = None
 
     def at(self) -> float:
-        """Seconds since process start."""
+        """Return the seconds since process start."""
         return trio.current_time() - self.origin
 
     def start_timeout(self, unit: Unit) -> float:
         return self.options.start_timeouts.get(unit.name, unit.component.start_timeout)
 
     def advance(self, unit: Unit, message: str, extend: float) -> None:
-        """Give the start of *unit* until *extend* seconds from now, within its phase."""
+        """Extend a unit's startup deadline to *extend* seconds from now, within its phase."""
         if invocation := unit.invocation or unit.fallback:
             limit = self.phase_deadline if self.booting else math.inf
             invocation.extend(min(trio.current_time() + extend, limit))
@@ -80,15 +81,14 @@ class Runtime:
         self.root.start_soon(task, *arguments)
 
     def launch(self, unit: Unit, deadline: float, attempts: int, settled: Settled) -> None:
-        """Start *unit* in a task of its own: at most *attempts* tries before *deadline* (absolute,
-        Trio's clock)."""
+        """Start *unit* in its own task, with up to *attempts* tries before the Trio *deadline*."""
         unit.tasks += 1
         unit.stop_asked = False
         unit.stop_error = None
         self.spawn(self._run, unit, deadline, attempts, settled)
 
     def launch_fallback(self, unit: Unit, deadline: float, settled: Settled) -> None:
-        """Serve *unit*'s dependents with less, in a task of its own."""
+        """Start the fallback of *unit* in its own task."""
         unit.tasks += 1
         self.spawn(self._run_fallback, unit, deadline, settled)
 
@@ -132,7 +132,7 @@ class Runtime:
                 if invocation.error is not None:
                     self._lose(unit, invocation)
                 return
-            error = invocation.error or StoppedError(f"{unit.name} was stopped while it started")
+            error = invocation.error or StoppedError(f"{unit.name} was stopped during startup")
             unit.note_failure(error, self.at())
             self._note_attempt(unit, number, began, _outcome(invocation), error)
             if invocation.cancel_reason is not None:
@@ -143,7 +143,7 @@ class Runtime:
         self._give_up(unit, deadline, settled)
 
     async def _sleep_before_retry(self, unit: Unit, error: BaseException, latest: float) -> bool:
-        """Whether to try again; sleeps first. A delay past the deadline is not worth sleeping."""
+        """Sleep for the back-off and return True if the start should be retried before *latest*."""
         if not getattr(error, "retryable", False):
             return False
         delay = unit.backoff.next_delay(trio.current_time())
@@ -172,7 +172,7 @@ class Runtime:
     def _give_up(self, unit: Unit, deadline: float, settled: Settled) -> None:
         assert unit.failure_error is not None
         if unit.fallback is not None:
-            # A restoration attempt failed; the fallback goes on serving.
+            # A restart attempt failed; the fallback keeps running.
             settled(unit)
             return
         unit.move(ComponentState.FAILED)
@@ -190,7 +190,7 @@ class Runtime:
     def _lose(self, unit: Unit, invocation: Invocation) -> None:
         assert invocation.error is not None
         if unit.stop_asked:
-            # What breaks while it is being stopped is a flaw of its stop, not a loss.
+            # A failure during shutdown is a stop error, not a run-time failure.
             invocation.stop_error = invocation.stop_error or invocation.error
             return
         unit.note_failure(invocation.error, self.at())

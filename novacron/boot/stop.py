@@ -1,8 +1,8 @@
 """Stopping in reverse dependency order: drain, clean up, force.
 
-Phases stop last to first; inside a phase a component stops the moment everything that depends on
-it has stopped, so that B is never gone while A still needs it. One that overruns its own deadline
-does not hold up the next. A boot that failed is rolled back the same way, without draining.
+Phases stop in reverse order. Within a phase, a component stops as soon as all its dependents have
+stopped. A component that exceeds its deadline does not delay the next. A failed boot is rolled back
+the same way, without draining.
 """
 
 from __future__ import annotations
@@ -23,18 +23,21 @@ from novacron.component import Component, ComponentState, Phase
 _log = logging.getLogger("novacron.boot")
 
 GRACE = 0.25
-"""Seconds past a component's stop deadline before the order goes on without it. The deadline
-itself cancels ``shutdown``; only code that ignores cancellation is still there after this."""
+"""Extra time after a component's stop deadline before it is abandoned.
+
+The deadline cancels ``shutdown``, so only code that ignores cancellation outlasts this.
+"""
 
 
 class OrderedStop:
-    """Stops every live unit of *runtime*, or of *units*; :meth:`run` may be cancelled and run
-    again, and goes on where it was."""
+    """Stops running units in reverse dependency order. A cancelled :meth:`run` can be resumed."""
 
     def __init__(self, runtime: Runtime, reason: str, units: Iterable[Unit] | None = None) -> None:
         self._runtime = runtime
         self._reason = StoppedError(
-            "the start was given up", why=reason, remedy="start it again when the node is up"
+            "startup was cancelled",
+            why=reason,
+            remedy="start the component again when the node is up",
         )
         members = list(runtime.units.values() if units is None else units)
         self._live = {unit for unit in members if unit.tasks}
@@ -46,7 +49,7 @@ class OrderedStop:
         self._progress = trio.Event()
         self._forced = False
         self.stopped: list[str] = []
-        """Names in the order their stop was over."""
+        """Unit names, in the order they finished stopping."""
         self.abandoned: list[Unit] = []
 
     async def run(self) -> None:
@@ -58,7 +61,7 @@ class OrderedStop:
             self._runtime.on_ended = previous
 
     def force(self) -> None:
-        """Cut short the stops under way and leave the others little time; the order holds."""
+        """Cancel running shutdowns and shorten the remaining timeouts, preserving the order."""
         self._forced = True
         for unit in self._live:
             unit.force_stop()
@@ -141,8 +144,8 @@ class OrderedStop:
                 continue
             unit.stop_error = StopTimeoutError(
                 f"{unit.name} did not stop",
-                why="it does not react to cancellation, probably a thread that hangs",
-                remedy="the process ends without it; report what it was doing",
+                why="the component ignores cancellation, probably because of a hung thread",
+                remedy="report what the component was doing; the process exits without waiting for it",
             )
             self.abandoned.append(unit)
             _log.error("%s", unit.stop_error, extra={"component": unit.name})
@@ -153,9 +156,9 @@ class OrderedStop:
 
 
 async def drain(runtime: Runtime) -> None:
-    """Let components finish what is in flight, last phase first; each phase's at once.
+    """Let components finish in-flight work, last phase first, concurrently within a phase.
 
-    Those that overrun are cancelled by the caller's scope. What a drain raises is logged.
+    The caller's cancel scope bounds the time. Exceptions are logged.
     """
     for phase in reversed(PHASES):
         units = [

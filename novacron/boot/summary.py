@@ -18,7 +18,7 @@ _NARROWEST: Final = 24
 
 
 class Style(Record):
-    """How words reach one stream: its width in columns, whether colours, which characters."""
+    """An output stream's capabilities: width in columns, colour and Unicode support."""
 
     width: int = 80
     colour: bool = False
@@ -26,7 +26,7 @@ class Style(Record):
     terminal: bool = False
 
     def paint(self, words: str, *names: str) -> str:
-        """*names*: ``bold`` and the colours."""
+        """Apply the ANSI styles *names* (``bold`` or a colour) to text, if colour is enabled."""
         if not self.colour or not names:
             return words
         codes = ";".join("1" if name == "bold" else _COLOURS[name] for name in names)
@@ -38,7 +38,7 @@ class Style(Record):
 
 
 def ready(event: events.NodeReady, style: Style) -> str:
-    """The summary of a node that serves, in full or with less."""
+    """Format the terminal summary of a node that is ready or degraded."""
     degraded = event.state == "degraded" or bool(event.degraded)
     head = style.paint("READY", "bold", "yellow" if degraded else "green")
     head += f" in {event.seconds:.3f} s"
@@ -46,13 +46,13 @@ def ready(event: events.NodeReady, style: Style) -> str:
         head += ", " + style.paint("degraded", "yellow")
     lines = [head, ""]
     for entry in event.degraded:
-        how = " (on its fallback)" if entry.get("fallback") else ""
+        how = " (using its fallback)" if entry.get("fallback") else ""
         words = f"{entry['name']}{how}: {entry['why']}"
         lines += _entry("degraded", words, style, "yellow")
         lines += _remedy(str(entry.get("remedy", "")), str(entry.get("key", "")), style)
     for words in event.warnings:
         lines += _entry("warning", words, style, "yellow")
-    # By importance to the reader, not in the order the listeners happened to be bound.
+    # Sort by importance, not by bind order.
     ranked = sorted(event.addresses.items(), key=lambda item: (_RANK.get(item[0], 9), item[0]))
     for index, (kind, address) in enumerate(ranked):
         lines += _entry("serving" if index == 0 else "", f"{kind:<8} {address}", style)
@@ -65,7 +65,7 @@ def ready(event: events.NodeReady, style: Style) -> str:
 
 
 def failed(event: events.BootFailed, style: Style) -> str:
-    """What failed, why, what to do, which key; then what became of the rest."""
+    """Format the terminal summary of a failed boot and its rollback."""
     failure = event.failure
     # Since the process started; the failure's own `elapsed` is that of the last attempt.
     head = style.paint("BOOT FAILED", "bold", "red") + f" after {event.at:.3f} s"
@@ -106,16 +106,14 @@ def _rolled_back(rollback: Mapping[str, Any] | None, style: Style) -> list[str]:
 
 
 def clean(words: str) -> str:
-    """*words* on one line and without control characters: an error's text may come from a file or
-    a peer, and a terminal obeys what it is sent."""
+    """Collapse text to one line without control characters, to prevent terminal injection."""
     return "".join(
         character if character.isprintable() else " " for character in " ".join(words.split())
     )
 
 
 def wrap(words: str, width: int) -> list[str]:
-    """Break at blanks into lines of at most *width*; a longer word (a path) stays whole, so that it
-    can be copied."""
+    """Wrap text at spaces to *width*; longer words, such as paths, stay whole for copying."""
     lines: list[str] = []
     line = ""
     for word in words.split(" "):
@@ -128,10 +126,10 @@ def wrap(words: str, width: int) -> list[str]:
 
 
 def _entry(label: str, words: str, style: Style, colour: str = "dim") -> list[str]:
-    """``  label       words``, wrapped under itself."""
+    """Format a labelled summary entry, wrapped with a hanging indent."""
     if not words:
         return []
-    # Blanks line up the addresses: keep runs of them, unlike everything else that `clean` joins.
+    # Preserve runs of spaces, which align the addresses.
     text = (
         clean(words) if "  " not in words else "".join(c if c.isprintable() else " " for c in words)
     )

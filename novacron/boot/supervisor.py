@@ -3,15 +3,14 @@
 =========  =====================================================================================
 class      reaction
 =========  =====================================================================================
-critical   stopped together with all that requires it, restarted in order after a back-off; when
-           its retry budget is used up, or a critical dependent does not come back, the node stops
-           in order with exit status 1
-degraded   serves on its fallback, if it has one, and is restored in the background
-warning    is down, and is restored in the background
+critical   stopped with its dependents and restarted in order after a back-off; if its retry
+           budget is exhausted or a critical dependent fails to restart, the node stops cleanly
+           with exit status 1
+degraded   runs its fallback, if any, and is restarted in the background
+warning    stays down while it is restarted in the background
 =========  =====================================================================================
 
-Objects stay the same through all of this; dependents are told by
-``dependency_changed``.
+Component objects are reused across restarts; dependents are notified by ``dependency_changed``.
 """
 
 from __future__ import annotations
@@ -32,12 +31,15 @@ from novacron.errors import InvalidError
 _log = logging.getLogger("novacron.boot")
 
 NOTICE_DEADLINE = 5.0
-"""Seconds a component may take to react to a dependency that came or went."""
+"""The time limit for a component's ``dependency_changed``."""
 
 
 class Supervisor:
-    """*stop_node* is called with a reason when the node cannot go on, *on_restored* with a unit
-    that serves in full again, before its dependents are told."""
+    """Restarts components that fail at run time.
+
+    *stop_node* is called with a reason when the node cannot continue, and *on_restored* with a
+    recovered unit before its dependents are notified.
+    """
 
     def __init__(
         self,
@@ -52,8 +54,10 @@ class Supervisor:
         self._nursery: trio.Nursery | None = None
 
     async def run(self, task_status: trio.TaskStatus[None]) -> None:
-        """The boot is over: until cancelled, losses are handled here, and what the boot left behind
-        is restored. Restarts under way end with this; components live on elsewhere."""
+        """Supervise components until cancelled, first restarting any that failed during the boot.
+
+        Cancellation ends pending restarts, but not the components.
+        """
         async with trio.open_nursery() as self._nursery:
             self._runtime.booting = False
             self._runtime.on_lost = self.lost
@@ -64,7 +68,7 @@ class Supervisor:
             await trio.sleep_forever()
 
     def _spawn(self, task: Callable[..., Awaitable[object]], *arguments: object) -> None:
-        # A fallback may still report itself after the stop has begun; nobody cares then.
+        # Ignore a fallback that reports after the stop has begun.
         if self._nursery is not None and not self._nursery.cancel_scope.cancel_called:
             self._nursery.start_soon(task, *arguments)
 
@@ -93,7 +97,7 @@ class Supervisor:
             return
         if isinstance(unit.failure_error, InvalidError):
             _log.warning(
-                "not restored until its configuration changes and the node restarts",
+                "component will not be restarted; fix its configuration and restart the node",
                 extra={"component": unit.name},
             )
             return
@@ -107,7 +111,7 @@ class Supervisor:
                     await trio.sleep(unit.backoff.next_delay(trio.current_time()))
                 at_once = False
                 if any(not dependency.serving for dependency in unit.requires):
-                    # The task that restores that dependency starts this one right after it.
+                    # The task that restores the dependency will start this unit.
                     return
                 if await self._start(unit, attempts=1):
                     break
@@ -116,7 +120,7 @@ class Supervisor:
         await self._restored(unit)
 
     async def _start(self, unit: Unit, attempts: int) -> bool:
-        """Whether *unit* serves in full afterwards."""
+        """Start *unit*, and return whether it became fully ready."""
         settled = trio.Event()
         budget = attempts * self._runtime.start_timeout(unit) + sum(
             self._runtime.options.retry.schedule()[: attempts - 1]
@@ -163,7 +167,7 @@ class Supervisor:
                     await component.dependency_changed(unit.component)
             except Exception:
                 _log.exception(
-                    "a dependency's change was not taken in",
+                    "component failed to handle a dependency change",
                     extra={"component": neighbour.name, "dependency": unit.name},
                 )
 
@@ -186,7 +190,7 @@ class Supervisor:
         while True:
             delay = unit.backoff.next_delay(trio.current_time())
             if unit.backoff.exhausted:
-                self._end(unit, "its retry budget is used up")
+                self._end(unit, "retry budget exhausted")
                 return
             await trio.sleep(delay)
             if await self._start(unit, attempts=1):
@@ -204,16 +208,16 @@ class Supervisor:
             await self._on_restored(unit)
             await self._notify(unit)
         elif unit.criticality is Criticality.CRITICAL:
-            self._end(unit, "it did not come back after the restart of what it requires")
+            self._end(unit, "did not start again after its dependency was restarted")
         else:
             self._restore_later(unit)
 
     def _end(self, unit: Unit, why: str) -> None:
-        _log.critical("the node stops: %s failed and %s", unit.name, why)
+        _log.critical("stopping the node: critical component %s failed: %s", unit.name, why)
         self._stop_node(f"critical component lost: {unit.name} ({why})")
 
     def _requiring(self, unit: Unit) -> list[Unit]:
-        """Every running unit that requires *unit*, directly or not, dependencies first."""
+        """Return the running units that transitively require *unit*, dependencies first."""
         found: set[Unit] = set()
         pending = [unit]
         while pending:

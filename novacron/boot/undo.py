@@ -1,4 +1,4 @@
-"""Records effects that outlive the process, and undoes them after a failed boot, a stop or a crash."""
+"""Records persistent side effects, and rolls them back after a failed boot, stop or crash."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _log = logging.getLogger("novacron.boot")
 T = TypeVar("T")
 
 HANDLER_DEADLINE = 30.0
-"""Seconds one undo step may take; restoring a database copy is the slowest there is."""
+"""Sized for the slowest undo step, restoring a database backup."""
 
 
 class UndoFailedError(BootError, ConflictError):
@@ -37,7 +37,7 @@ class JournalledUndoLog:
     async def record(
         self, component: str, kind: str, arguments: Mapping[str, Any], *, until_stop: bool = False
     ) -> str:
-        """Raises StateWriteError: the step is not on disk, so the effect must not be made."""
+        """Durably record an undo step and return its id. On StateWriteError, do not proceed."""
         add = partial(self._state.journal.add, component, kind, arguments, until_stop=until_stop)
         return (await self._write(add)).id
 
@@ -47,15 +47,14 @@ class JournalledUndoLog:
     async def _write(self, change: Callable[[], T]) -> T:
         async with self._state.lock:
             remedy = "free some space in the data directory, or make it writable"
-            with writing("the undo journal cannot be written", remedy=remedy):
+            with writing("cannot write the undo journal", remedy=remedy):
                 return await trio.to_thread.run_sync(change)
 
 
 async def undo(state: BootState, runtime: Runtime) -> tuple[list[JsonObject], list[JsonObject]]:
-    """Undo the pending steps, last recorded first; returns what was undone and what failed.
+    """Run the pending undo steps in reverse order; return those that succeeded and failed.
 
-    A step that failed stays pending. One whose component no longer exists stays pending too: dropping
-    it would forget an effect nobody took back.
+    Failed steps stay pending, as do steps of unknown components, so no side effect is forgotten.
     """
     undone: list[JsonObject] = []
     failed: list[JsonObject] = []
@@ -67,9 +66,9 @@ async def undo(state: BootState, runtime: Runtime) -> tuple[list[JsonObject], li
         try:
             if handler is None:
                 raise UndoFailedError(
-                    f"{step.kind} of {step.component} cannot be undone",
+                    f"cannot undo {step.kind} of {step.component}",
                     why="this version has no such component or step",
-                    remedy="boot once with the version that made it",
+                    remedy="boot once with the version that recorded the step",
                 )
             with trio.fail_after(HANDLER_DEADLINE):
                 await trio.to_thread.run_sync(handler, step.arguments, abandon_on_cancel=True)

@@ -1,4 +1,4 @@
-"""A component as the engine holds it (:class:`Unit`), and each run of it (:class:`Invocation`)."""
+"""The engine's state for a component (:class:`Unit`) and for one run (:class:`Invocation`)."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ UNCHECKED = Health(HealthState.UNKNOWN, "not checked yet")
 
 
 FORCED_STOP = 1.0
-"""Seconds: enough to close a socket or a file, too short to wait for a peer."""
+"""Enough to close a socket or a file, too short to wait for a peer."""
 
 
 class StartTimeoutError(BootError, TransientError):
@@ -43,14 +43,12 @@ Stop = Callable[[], Awaitable[None]]
 
 
 class Invocation:
-    """One run of a component, from entering it to having shut it down.
+    """One run of a component, from startup to shutdown.
 
-    Runs *start* under a deadline, keeps the component's nursery open, and runs *stop* once.
-
-    *stop* runs whatever became of *start*, shielded, for at most *stop_timeout* seconds, while the
-    nursery is still open; then the nursery is cancelled. Afterwards ``error`` tells why the invocation
-    ended (None: it was asked to), ``was_ready`` whether it ever served, ``stop_error`` what went
-    wrong in stopping.
+    Runs *start* under a deadline, keeps the component's nursery open, and runs *stop* exactly once,
+    even if *start* failed. *stop* is shielded, limited to *stop_timeout* seconds, and runs before
+    the nursery is cancelled. Afterwards, ``error`` is why the run ended (None if on request),
+    ``was_ready`` whether it became ready, and ``stop_error`` any shutdown failure.
     """
 
     def __init__(self, name: str, start: Start, stop: Stop, stop_timeout: float) -> None:
@@ -68,7 +66,10 @@ class Invocation:
         self._stop_scope: trio.CancelScope | None = None
 
     async def run(self, deadline: float, on_ready: Callable[[], None]) -> None:
-        """*deadline* is absolute, in Trio's clock. Only cancellation from outside raises."""
+        """Start the component by the Trio *deadline* and run it until stopped.
+
+        Raises only on outside cancellation.
+        """
         began = trio.current_time()
         self._start_scope.deadline = deadline
         try:
@@ -85,8 +86,8 @@ class Invocation:
                     else:
                         self.error = self.cancel_reason or StartTimeoutError(
                             f"{self.name} did not start in time",
-                            why=f"its deadline passed after {trio.current_time() - began:.3f} s",
-                            remedy="see what it waits for in the log, or allow it longer",
+                            why=f"timed out after {trio.current_time() - began:.3f} s",
+                            remedy="check the log for what the component is waiting for, or raise its start timeout",
                             key=f"boot.start_timeout.{self.name}",
                         )
                 except Exception as exc:
@@ -95,7 +96,7 @@ class Invocation:
                     await self._shut_down()
                     nursery.cancel_scope.cancel()
         except BaseExceptionGroup as group:
-            # The component's own tasks failed; cancellation from outside stays what it is.
+            # The component's tasks failed; re-raise any outside cancellation.
             failures, rest = group.split(Exception)
             if failures is not None and self.error is None:
                 self.error = sole_cause(failures)
@@ -114,41 +115,41 @@ class Invocation:
         if self._stop_scope.cancelled_caught:
             self.stop_error = StopTimeoutError(
                 f"{self.name} did not stop in {self._stop_timeout:g} s",
-                why="its deadline passed, or the stop was forced",
-                remedy="see what it waits for in the log",
+                why="the stop timed out or was forced",
+                remedy="check the log for what the component is waiting for",
             )
 
     def extend(self, deadline: float) -> None:
-        """Move the start's deadline; moving it back is not an extension and does nothing."""
+        """Extend the startup deadline; an earlier *deadline* is ignored."""
         self._start_scope.deadline = max(self._start_scope.deadline, deadline)
 
     def cancel_start(self, reason: Exception) -> None:
-        """Give up a start that has not finished; *reason* becomes ``error``."""
+        """Cancel an unfinished startup; *reason* becomes ``error``."""
         self.cancel_reason = self.cancel_reason or reason
         self._start_scope.cancel()
 
     def fail(self, error: Exception) -> None:
-        """End an invocation that is ready because of something found from outside, such as bad health."""
+        """Stop a ready component because of an external *error*, such as failed health checks."""
         if self.error is None and not self.stop_requested.is_set():
             self.error = error
         self.stop_requested.set()
 
     def force(self) -> None:
-        """Cut short a stop under way, and leave a later one :data:`FORCED_STOP` seconds."""
+        """Cancel a running shutdown, and limit a later one to :data:`FORCED_STOP_SECONDS`."""
         if self._stop_scope is not None:
             self._stop_scope.cancel()
         self._stop_timeout = min(self._stop_timeout, FORCED_STOP)
 
 
 def sole_cause(error: BaseException) -> BaseException:
-    """The one exception inside nested groups, or the group itself when there are several."""
+    """Return the single exception in nested exception groups, or the group if it has several."""
     while isinstance(error, BaseExceptionGroup) and len(error.exceptions) == 1:
         error = error.exceptions[0]
     return error
 
 
 class Unit:
-    """Mutable; only the Trio thread touches it. Times are seconds since process start."""
+    """A component's mutable state, for the Trio thread only. Times are seconds since process start."""
 
     # Above 30 attributes, CPython gives each instance a full dictionary.
     __slots__ = (
@@ -201,31 +202,31 @@ class Unit:
         self.invocation: Invocation | None = None
         self.fallback: Invocation | None = None
         self.tasks = 0
-        """Tasks that run this component; 0 means nothing of it runs."""
+        """The number of tasks running this component."""
         self.stop_asked = False
         self.stop_error: BaseException | None = None
         self.sleep_scope: trio.CancelScope | None = None
         self.eligible: float | None = None
         self.started: float | None = None
         self.ready: float | None = None
-        """``started`` and ``ready`` belong to the boot; the report keeps them whatever comes."""
+        """``started`` and ``ready`` refer to the boot; restarts do not change them."""
         self.entered = 0.0
-        """When the newest start began, in the boot or later."""
+        """When the latest startup began, during the boot or later."""
         self.start_seconds: float | None = None
         self.stopped: float | None = None
         self.attempts: list[JsonObject] = []
-        """The attempts of the boot, for the report; those of later restorations are only counted."""
+        """The boot's start attempts, for the report; later ones are only counted."""
         self.tries = 0
         self.retry_sleep = 0.0
         self.fell_back = False
-        """The boot left it on its fallback."""
+        """Whether the component ended the boot on its fallback."""
         self.restorations = 0
         self.restoring = False
         self.lost_at: float | None = None
         self.failure: JsonObject | None = None
         self.failure_error: BaseException | None = None
         self.health = UNCHECKED
-        """The answer that says most: see :meth:`note_health`."""
+        """The most significant health result; see :meth:`record_health`."""
         self._deep_trouble = False
 
     @property
@@ -237,14 +238,13 @@ class Unit:
         self.component.available = state in _SERVING
 
     def note_ready(self) -> None:
-        """It serves in full, and nothing found out before says anything about that."""
+        """Mark the unit as ready, and discard earlier health results."""
         self._deep_trouble = False
         self.health = UNCHECKED
         self.move(ComponentState.READY)
 
     def note_health(self, depth: HealthDepth, health: Health) -> None:
-        """Keep an answer. A shallow look that finds nothing does not take back what a deep one
-        found: only the next deep look can."""
+        """Store a health result. A healthy shallow check does not override a failed deep check."""
         if not self.serving:
             return
         if depth is not HealthDepth.SHALLOW:
@@ -255,8 +255,8 @@ class Unit:
 
     def note_failure(self, error: BaseException, at: float) -> None:
         if not isinstance(error, NovaCronError):
-            # A fault of our own: the bug report needs the traceback.
-            _log.error("%s met an unexpected exception", self.name, exc_info=error)
+            # A bug: the report needs the traceback.
+            _log.error("unexpected exception in component %s", self.name, exc_info=error)
         self.failure_error = error
         self.health = Health(HealthState.UNHEALTHY, str(error))
         self.failure = {
@@ -266,7 +266,7 @@ class Unit:
         }
 
     def request_stop(self, reason: Exception) -> None:
-        """Ask everything of this component that runs to end; its tasks do the rest."""
+        """Ask the component and its fallback to stop, without waiting."""
         self.stop_asked = True
         if self.sleep_scope is not None:
             self.sleep_scope.cancel()
@@ -296,7 +296,7 @@ class Unit:
         )
 
     def record(self, phase_started: float | None) -> JsonObject:
-        """This unit's entry in the boot report."""
+        """Return this unit's entry for the boot report."""
         return {
             "name": self.name,
             "phase": str(self.phase),
@@ -320,7 +320,7 @@ def _rounded(value: float | None) -> float | None:
 
 
 def link(definitions: list[Definition], make_backoff: Callable[[], Backoff]) -> dict[str, Unit]:
-    """Units by name, in the definitions' order, with their neighbours filled in."""
+    """Create the units by name, in definition order, with their dependencies linked."""
     units = {d.name: Unit(d, make_backoff()) for d in definitions}
     for definition in definitions:
         unit = units[definition.name]

@@ -1,9 +1,8 @@
-"""Shows a boot on standard output: a live view, plain lines, or JSON lines; then one summary.
+"""Boot output on stdout: a live display, plain lines or JSON lines, then a summary.
 
-:func:`open_view` chooses. The view is a listener of the engine and is :meth:`View.close`\\ d by the
-entry point. Nothing here may slow a boot or fail it: an output that goes away (a closed pipe) is
-forgotten. The live view is drawn by rich in a thread of its own, and only when the boot has not
-ended shortly after it began: importing rich (35 ms of CPU) would make every quick boot a slow one.
+:func:`open_view` selects the view, which listens to the engine and is closed by the entry point.
+Output must never slow down or fail a boot, so a closed pipe is ignored. The live display runs in
+its own thread and starts only if the boot is slow, because importing rich costs 35 ms of CPU.
 """
 
 from __future__ import annotations
@@ -28,7 +27,7 @@ _log = logging.getLogger("novacron.boot")
 
 
 class View(ABC):
-    """Base of the three: writes text to one stream and survives the loss of it."""
+    """The base class of boot views: writes to one stream and tolerates its closing."""
 
     def __init__(self, stream: TextIO, style: Style) -> None:
         self._stream: TextIO | None = stream
@@ -36,14 +35,14 @@ class View(ABC):
 
     @abstractmethod
     def listen(self, event: events.Event) -> None:
-        """Take one event; called from the Trio thread."""
+        """Handle one boot event. Called from the Trio thread."""
 
     def close(self) -> None:
-        """Restore the terminal. Harmless when called twice."""
+        """Restore the terminal (idempotent)."""
         return
 
     def write(self, text: str) -> None:
-        """One or more whole lines."""
+        """Write text and a newline to the stream, ignoring a closed stream."""
         stream = self._stream
         if stream is None:
             return
@@ -52,12 +51,12 @@ class View(ABC):
             stream.write(text.encode(encoding, "replace").decode(encoding) + "\n")
             stream.flush()
         except (OSError, ValueError):
-            # Nobody reads any more (`| head`), or the stream is closed: the node goes on.
+            # Broken pipe (`| head`) or closed stream: the node keeps running.
             self._stream = None
 
 
 class JsonView(View):
-    """Each event as one JSON object on a line, with the wall-clock ``time`` it was told."""
+    """Prints each event as a JSON line with a wall-clock ``time``."""
 
     def listen(self, event: events.Event) -> None:
         now = time.time()
@@ -67,7 +66,7 @@ class JsonView(View):
 
 
 class PlainView(View):
-    """Lines that are as good in a journal as on paper: the moment, who, what."""
+    """Prints events as plain timestamped lines, suitable for the journal."""
 
     def listen(self, event: events.Event) -> None:
         words = describe(event, self.style)
@@ -80,13 +79,12 @@ class PlainView(View):
 
 
 class TerminalView(View):
-    """The live view while the boot lasts; afterwards only what the operator must know."""
+    """Shows the live display during the boot, and only important events afterwards."""
 
     def __init__(
         self, stream: TextIO, style: Style, *, delay: float = 0.3, live: bool = True
     ) -> None:
-        """*delay*: seconds from the first event before the live view appears. *live* False
-        (a terminal that cannot move its cursor) never draws one."""
+        """Show the live display after *delay* seconds, or never if *live* is false."""
         super().__init__(stream, style)
         self._delay = delay
         self._draws = live
@@ -112,7 +110,7 @@ class TerminalView(View):
             self._end_live()
             self._booting = False
             reason = clean(event.reason)
-            self.write(f"Stopping ({reason}). Ctrl-C again stops at once.")
+            self.write(f"Stopping ({reason}). Press Ctrl-C again to force the stop.")
         elif self._live is None or not self._booting:
             self._after_boot(event)
 
@@ -120,7 +118,7 @@ class TerminalView(View):
         self._end_live()
 
     def _after_boot(self, event: events.Event) -> None:
-        # A quick boot needs no lines: the summary follows. Without cursor control it gets them.
+        # A quick boot needs only the summary; without cursor control, print each event.
         quiet = isinstance(event, events.BootStarted | events.ComponentStopping)
         if quiet or (self._booting and self._draws):
             return
@@ -141,8 +139,10 @@ def open_view(
     *,
     delay: float = 0.3,
 ) -> View:
-    """The view for *format* (``system.log_format``: auto, console, plain, json) on *stream*
-    (standard output unless given). ``auto`` is console on a terminal, else plain."""
+    """Create the boot view for a ``system.log_format`` value, on *stream* or stdout.
+
+    *format* is auto, console, plain or json; auto means console on a terminal, otherwise plain.
+    """
     output = sys.stdout if stream is None else stream
     variables = os.environ if environment is None else environment
     try:
@@ -159,9 +159,9 @@ def open_view(
 
 
 def style_of(stream: TextIO, environment: Mapping[str, str], *, terminal: bool) -> Style:
-    """The style that suits *stream*: https://no-color.org, TERM, the locale's encoding, the width."""
+    """Detect the output style from ``NO_COLOR``, ``TERM``, the encoding and the terminal width."""
     capable = environment.get("TERM", "dumb") not in ("dumb", "unknown", "")
-    # Piped text has no width; 100 columns keep messages on few lines without losing the shape.
+    # A pipe has no width; 100 columns keeps messages compact.
     width = 100
     if terminal:
         try:
@@ -178,12 +178,11 @@ def style_of(stream: TextIO, environment: Mapping[str, str], *, terminal: bool) 
 
 
 def describe(event: events.Event, style: Style) -> str:
-    """The event in a line, or nothing where it is not worth one. Errors in full: no second look
-    into another file should be needed."""
+    """Format a boot event as one line, with any error in full; return "" for minor events."""
     match event:
         case events.BootStarted():
             count = sum(len(names) for names in event.components.values())
-            return f"boot {event.boot_id} of {count} components"
+            return f"boot {event.boot_id}: starting {count} components"
         case events.PhaseStarted():
             return f"phase {event.phase}"
         case events.PhaseFinished():
@@ -191,7 +190,7 @@ def describe(event: events.Event, style: Style) -> str:
                 return ""
             return style.paint(f"phase {event.phase}: {event.outcome}", "red")
         case events.ComponentReady():
-            how = " on its fallback" if event.fallback else ""
+            how = " using its fallback" if event.fallback else ""
             colour = ("yellow",) if event.fallback else ()
             return style.paint(f"{event.name} ready{how} in {event.seconds * 1000:.1f} ms", *colour)
         case events.ComponentRetry():
@@ -209,7 +208,7 @@ def describe(event: events.Event, style: Style) -> str:
         case events.ComponentLost():
             return style.paint(f"{event.name} is down: {_error(event.error)}", "red")
         case events.ComponentRestored():
-            return style.paint(f"{event.name} is back after {event.seconds:.1f} s", "green")
+            return style.paint(f"{event.name} recovered after {event.seconds:.1f} s", "green")
         case events.RollbackStarted():
             return f"rolling back: {clean(event.reason)}"
         case events.UndoRan():
@@ -237,26 +236,30 @@ def _error(error: BaseException) -> str:
 
 
 def log_event(event: events.Event) -> None:
-    """Copy an event to the log, which outlasts the view. ``shown`` keeps it off the terminal."""
+    """Write a boot event to the log; ``shown`` prevents a duplicate on the terminal."""
     match event:
         case events.ComponentRetry():
             _log.warning(
-                "start failed, next attempt in %.1f s: %s",
+                "component failed to start, retrying in %.1f s: %s",
                 event.delay,
                 event.error,
                 extra={"component": event.name, "attempt": event.attempt, "shown": True},
             )
         case events.ComponentFailed():
             _log.warning(
-                "start failed: %s", event.error, extra={"component": event.name, "shown": True}
+                "component failed to start: %s",
+                event.error,
+                extra={"component": event.name, "shown": True},
             )
         case events.ComponentSkipped():
             _log.warning(
-                "not started: %s", event.because, extra={"component": event.name, "shown": True}
+                "component not started: %s",
+                event.because,
+                extra={"component": event.name, "shown": True},
             )
         case events.RollbackStarted():
             _log.warning("rolling back: %s", event.reason, extra={"shown": True})
         case events.NodeStopping():
-            _log.info("stopping: %s", event.reason, extra={"shown": True})
+            _log.info("stopping the node: %s", event.reason, extra={"shown": True})
         case events.NodeStopped():
-            _log.info("stopped", extra={"exit_code": event.code, "shown": True})
+            _log.info("node stopped", extra={"exit_code": event.code, "shown": True})

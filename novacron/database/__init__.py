@@ -1,8 +1,8 @@
 """The node's database, on SQLite or PostgreSQL.
 
-``store`` is the interface, ``sqlite`` and ``postgresql`` implement it, and ``component`` opens one of
-them at boot. ``copies`` is behind ``novacron database``: status, backup, restore. Machines and tasks
-of this host are in a file of their own, ``host_records``.
+``store`` is the interface, ``sqlite`` and ``postgresql`` implement it, and ``component`` opens one
+at boot. ``copies`` implements ``novacron database`` status, backup and restore. This host's VMs and
+tasks are in a separate file, ``host_records``.
 """
 
 from __future__ import annotations

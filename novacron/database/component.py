@@ -1,4 +1,4 @@
-"""The node's database: opened, checked and migrated at boot, then a store for everybody above."""
+"""The database component: opens, checks and migrates the node's database at boot."""
 
 from __future__ import annotations
 
@@ -38,12 +38,12 @@ def _undo_migration(arguments: Mapping[str, Any]) -> None:
 
 
 class Database(PatientComponent, ObservableComponent):
-    """Opens the configured engine. Ask for :attr:`store` at each use: a restart makes a new one.
+    """Opens the configured database engine. Do not cache :attr:`store`: a restart replaces it.
 
-    The engine is imported when it is opened: a node pays for the one it has.
+    Only the configured engine is imported.
 
     Args:
-      security: started first; a server's credentials and the cluster's name come from it.
+      security: Started first; provides the server credentials and the cluster identity.
     """
 
     name: ClassVar[str] = COMPONENT
@@ -63,25 +63,27 @@ class Database(PatientComponent, ObservableComponent):
     ) -> None:
         self._settings = settings
         self.path = Path(settings.path or data.database / "novacron.db")
-        """The file of SQLite."""
+        """The SQLite database file."""
         self._dependencies = Dependencies(security, identity, settings, data, node, undo, progress)
         self._engine: Engine[Any] | None = None
         self._store: Store | None = None
 
     @property
     def store(self) -> Store:
-        """The open store. Raises :class:`DatabaseUnavailableError` while there is none."""
+        """The open store. Raises :class:`DatabaseUnavailableError` if it is not open."""
         if self._store is None:
             raise DatabaseUnavailableError(
                 "the database is not open",
-                why="its component has not started or has stopped",
+                why="the database component has not started or has stopped",
                 remedy="try again when the node is ready",
             )
         return self._store
 
     def preflight(self) -> None:
-        """Raise DatabaseError or SecretReferenceError if a credential is unreadable or the SQLite file
-        cannot be made. Asks no server and opens no database, which could change it."""
+        """Check that the credentials are readable or that the SQLite file can be created.
+
+        Raises DatabaseError or SecretReferenceError. Contacts no server and opens no database.
+        """
         if self._settings.engine == "postgresql":
             from novacron.database.postgresql.target import Target
 
@@ -97,10 +99,12 @@ class Database(PatientComponent, ObservableComponent):
             check_directory(self.path.parent)
 
     async def initialize(self, nursery: trio.Nursery) -> None:
-        """Raises DatabaseError. An unreachable server is no error: the node waits for it, see
-        :attr:`complete`."""
+        """Open the database, or raise DatabaseError.
+
+        An unreachable server is not an error: the node waits for it (see :attr:`complete`).
+        """
         if self._engine is None:
-            # Kept over restarts: it knows what was lost in this process.
+            # Reused across restarts, because it tracks data loss in this process.
             self._engine = await self._load_engine()
         self._store = await self._engine.open(nursery)
 
@@ -123,8 +127,7 @@ class Database(PatientComponent, ObservableComponent):
             await self._engine.close()
 
     async def health_check(self, depth: HealthDepth) -> Health:
-        """Healthy says that nothing is known to be wrong. A server that is away is no reason to
-        restart this node: then it is degraded."""
+        """Check the database's health. An unreachable server is degraded, not a reason to restart."""
         if self._engine is None or self._store is None:
             return Health(HealthState.UNKNOWN, "not open")
         return await self._engine.health(self._store, depth)

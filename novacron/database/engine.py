@@ -41,25 +41,25 @@ class Dependencies(Record):
 
 
 class Engine(ABC, Generic[S]):
-    """One engine, from boot to stop; opened again after a restart of the component."""
+    """A database engine's lifecycle; reopened when the component restarts."""
 
     def __init__(self, dependencies: Dependencies) -> None:
         self._dependencies = dependencies
         self._settings = dependencies.settings
         self._store: S | None = None
         self.complete = trio.Event()
-        """Set once the store can be used. Until then its calls fail and say why."""
+        """Set once the store is usable. Until then, its calls fail with the reason."""
 
     @abstractmethod
     async def open(self, nursery: trio.Nursery) -> S:
-        """A store that is checked, ours, and of the newest schema. Its tasks live in *nursery*.
+        """Open the store, verify its integrity and owner, and migrate it to the latest schema.
 
         Raises:
-          DatabaseError: it cannot be used; retryable where trying again may help.
+          DatabaseError: The database is unusable; retryable if that may be temporary.
         """
 
     async def close(self) -> None:
-        """Close the store, also if :meth:`open` was cut short. Harmless when repeated."""
+        """Close the store, even after an interrupted :meth:`open` (idempotent)."""
         store, self._store = self._store, None
         if store is not None:
             await store.close()
@@ -69,7 +69,7 @@ class Engine(ABC, Generic[S]):
 
     @abstractmethod
     def describe(self, store: S) -> Mapping[str, Any]:
-        """Where the database is, for the component's statistics."""
+        """Return the database's location, for the component's statistics."""
 
     def _heartbeat(self) -> Parameters:
         node_id, boot_id = self._dependencies.identity.node_id, self._dependencies.node.boot_id

@@ -1,9 +1,10 @@
-"""This host's own records: its virtual machines, images and tasks.
+"""This host's local records of VMs, images and tasks.
 
-They are in a local file whatever ``database.engine`` says, so that machines start while a server is away.
+They are in a local file regardless of ``database.engine``, so VMs can start while a database server
+is unavailable.
 
-A record is a JSON text under a kind and an id, and a name that is unique among its kind in any letter
-case. The owner of a kind gives its fields a meaning and reads what earlier releases wrote.
+A record is JSON text keyed by kind and id, with a name that is unique within its kind, ignoring
+case. Each kind's owner defines its fields and handles formats from earlier releases.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ Change = Put | Remove
 
 class HostRecords(HostFile):
     VERSION: ClassVar[int] = 1
-    """The version of the tables. A record's own fields change without it."""
+    """The table schema version, independent of the record fields."""
     SCHEMA: ClassVar[str] = """
 BEGIN;
 CREATE TABLE record (
@@ -47,12 +48,14 @@ CREATE UNIQUE INDEX record_name ON record (kind, name) WHERE name IS NOT NULL;
 PRAGMA user_version = 1;
 COMMIT;
 """
-    HOLDS: ClassVar[str] = "the list of virtual machines"
-    LOST: ClassVar[str] = "the node knows no machine"
+    HOLDS: ClassVar[str] = "the list of VMs"
+    LOST: ClassVar[str] = "the node has no record of any VM"
 
     async def load(self, kind: str) -> list[str]:
-        """Every record of *kind*, in the order of their ids. Bytes that are no UTF-8 become surrogates:
-        they make that record invalid, and not the whole query."""
+        """Return all records of *kind*, ordered by id.
+
+        Invalid UTF-8 becomes surrogates, which invalidates only that record rather than the query.
+        """
         rows = await self._call(
             lambda raw: raw.execute(
                 "SELECT CAST(body AS BLOB) FROM record WHERE kind = ? ORDER BY id", (kind,)
@@ -61,18 +64,18 @@ COMMIT;
         return [row[0].decode(errors="surrogateescape") for row in rows]
 
     async def ids(self, kind: str) -> set[str]:
-        """The ids of the records of *kind*, whatever their bodies hold."""
+        """Return the ids of all records of *kind*, without parsing them."""
         rows = await self._call(
             lambda raw: raw.execute("SELECT id FROM record WHERE kind = ?", (kind,)).fetchall()
         )
         return {row[0] for row in rows}
 
     async def apply(self, *changes: Change) -> None:
-        """Make all *changes*, durably, or none.
+        """Apply all *changes* atomically and durably.
 
         Raises:
-          DatabaseConflictError: a name is taken.
-          DatabaseError: the disk is full, or fails.
+          DatabaseConflictError: A name is already in use.
+          DatabaseError: The disk is full or has failed.
         """
 
         def work(raw: sqlite3.Connection) -> None:

@@ -11,11 +11,11 @@ STATEMENTS = Counter(
 )
 SECONDS = Histogram(
     "novacron_database_statement_seconds",
-    "Time a statement took, wait for a connection apart.",
+    "Statement duration, excluding the wait for a connection.",
     ("kind",),
 )
 ERRORS = Counter("novacron_database_errors_total", "Statements that failed.", ("code",))
-WAITING = Gauge("novacron_database_waiting", "Calls that wait for a connection.")
+WAITING = Gauge("novacron_database_waiting", "Calls waiting for a database connection.")
 
 
 class Tally:

@@ -1,4 +1,4 @@
-"""Runs Alembic, for both engines. Import it only where a migration is pending: that takes 300 ms."""
+"""Runs Alembic migrations. Import only when one is pending: the import takes 300 ms."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ from sqlalchemy.pool import StaticPool
 from novacron.database import schema
 
 _one_at_a_time = threading.Lock()
-"""Alembic keeps the migration that runs in a module-level proxy."""
+"""Alembic stores the running migration in a module-level proxy."""
 
 
 class Migrator:
-    """Migrates on *raw*, a driver's connection in autocommit mode, inside the caller's transaction.
+    """Runs migrations in the caller's transaction, on an autocommit driver connection *raw*.
 
-    Make it before that transaction begins: SQLAlchemy first asks the server about itself, and ends
-    any open transaction afterwards.
+    Create it before that transaction begins: SQLAlchemy first queries the server, then ends any
+    open transaction.
     """
 
     def __init__(self, dialect: str, raw: Any) -> None:
@@ -32,7 +32,7 @@ class Migrator:
         )
         with _driver_errors():
             self._connection = engine.connect()
-        # Never ended, and nothing is sent for it: it tells Alembic that the caller commits.
+        # Sends nothing and is never ended; it tells Alembic that the caller commits.
         self._connection.begin()
 
     def upgrade(self, revision: str = "head") -> None:

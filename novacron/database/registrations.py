@@ -1,4 +1,4 @@
-"""The table of running nodes, with their addresses. A restoration refuses while it lists any."""
+"""The table of running nodes and their addresses. A restore is refused while any is listed."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from novacron.units import NodeId
 async def register(
     store: Store, node_id: NodeId, boot_id: str, addresses: Mapping[str, str], *, started: float
 ) -> None:
-    """Note that *node_id* runs as *boot_id*; replaces what was noted of earlier boots."""
+    """Register a node's current boot as running, replacing any earlier registration."""
     await store.execute(
         "INSERT INTO node_registration (node_id, boot_id, addresses, started, stopped)"
         " VALUES (:node_id, :boot_id, :addresses, :started, NULL)"
@@ -29,9 +29,9 @@ async def register(
 
 
 async def deregister(store: Store, node_id: NodeId, boot_id: str) -> bool:
-    """Note that the boot *boot_id* of *node_id* ended; whether there was anything to note.
+    """Mark a node's boot as stopped, and return whether a row changed.
 
-    Harmless when repeated, and when a later boot has registered since: that one stays.
+    Idempotent, and does not affect a later boot's registration.
     """
     changed = await store.execute(
         "UPDATE node_registration SET stopped = :stopped"

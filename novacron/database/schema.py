@@ -1,8 +1,8 @@
-"""The schema that this release wants, known without importing Alembic.
+"""The expected database schema, available without importing Alembic.
 
-The newest revision is the highest number among the migration files' names; a test holds that
-Alembic agrees. So a boot with nothing pending pays a directory listing and not the 300 ms that Alembic
-and SQLAlchemy take to import. A new SQLite file does not need them either: it is filled from a snapshot.
+The latest revision is the highest number in the migration file names, which a test checks against
+Alembic. A boot with nothing pending thus costs a directory listing instead of 300 ms of imports. A
+new SQLite file is created from a snapshot, also without Alembic.
 """
 
 from __future__ import annotations
@@ -14,8 +14,10 @@ from pathlib import Path
 MIGRATIONS = Path(__file__).parent / "migrations"
 
 SQLITE_SNAPSHOT = Path(__file__).parent / "sqlite" / "snapshot.sql"
-"""The result of all migrations in an empty SQLite database, schema, rows and version;
-``python -m novacron.database.sqlite.snapshot`` writes it anew."""
+"""A dump of a fully migrated empty SQLite database.
+
+Regenerate it with ``python -m novacron.database.sqlite.snapshot``.
+"""
 
 PROBES = (
     "SELECT slot, node_id, created, seal FROM node_identity LIMIT 1",
@@ -26,12 +28,11 @@ PROBES = (
     "SELECT slot, authority, created, seal FROM cluster_identity LIMIT 1",
     "SELECT node_id, seq, hash, recorded FROM audit_anchor LIMIT 1",
 )
-"""These must run on a database of the newest schema. Where one fails, the stored schema text is
-damaged in a way that SQLite's own check does not see."""
+"""Queries that must succeed on the latest schema; they detect corruption SQLite's check misses."""
 
 
 def migrations_after(revision: str | None) -> list[str]:
-    """The steps that a database of *revision* lacks, oldest first, as in ``0002 api token``."""
+    """Return the names of the migrations after *revision*, oldest first (``0002 api token``)."""
     return [
         name.removesuffix(".py").replace("_", " ")
         for name in sorted(os.listdir(MIGRATIONS / "versions"))
@@ -41,11 +42,13 @@ def migrations_after(revision: str | None) -> list[str]:
 
 
 def revisions() -> tuple[str, ...]:
-    """Every revision the code knows, oldest first."""
+    """Return all known schema revisions, oldest first."""
     return tuple(step[:4] for step in migrations_after(None))
 
 
 def seal(node_id: object, created: object) -> str:
-    """Against bit rot, not against people: without it a flipped bit in the owner's id would look
-    like another node's database, and the node would refuse to boot for good."""
+    """Return a checksum of the database's owner row, to detect bit rot (not tampering).
+
+    Without it, a flipped bit would look like another node's database and block every boot.
+    """
     return hashlib.sha256(f"{node_id}\n{created!r}".encode("utf-8", "replace")).hexdigest()
