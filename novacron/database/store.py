@@ -11,8 +11,8 @@ Statements are written once and run on SQLite and PostgreSQL:
   serializable, also against other nodes.
 * A cancelled call interrupts its statement and waits until the engine has stopped it. The call
   returns if the change was committed, and raises if it was not.
-* If a server is lost between a commit and its answer, the call raises
-  :class:`DatabaseOutcomeUnknownError`. Such a change is never repeated.
+* If the connection is lost before a commit is acknowledged, the call raises
+  :class:`DatabaseOutcomeUnknownError`. Such a change is never retried.
 """
 
 from __future__ import annotations
@@ -37,38 +37,35 @@ Parameters = Mapping[str, Value]
 Row = tuple[Any, ...]
 
 FETCH_LIMIT = 10_000
-"""Rows :meth:`Reader.fetch_all` returns at most by default: what a caller may hold in memory
-without having thought about it. Ask for more with ``limit``."""
+"""Bounds the memory use of :meth:`Reader.fetch_all`; pass ``limit`` for more."""
 
 MAX_WAITING = 1024
-"""Calls that may wait for a connection. Past it a caller is told to slow down at once, since it
-would only add to a queue that is already longer than a statement deadline."""
+"""Calls that may queue for a connection. More would only time out, so they fail immediately."""
 
 CLOSE_GRACE = 1.0
-"""Seconds a running statement gets to end by itself when the store is closed: its callers were
-stopped before, so anything still running is a forgotten query."""
+"""How long running statements may continue on close. Their callers have already stopped."""
 
 
 class DatabaseTransientError(DatabaseError, TransientError):
-    """Another process held the lock too long, or the connection was lost: try again."""
+    """A lock wait timed out or the connection was lost; retry the call."""
 
     code = "database.transient"
 
 
 class DatabaseConflictError(DatabaseError, ConflictError):
-    """A unique or foreign key forbids it."""
+    """A unique or foreign key constraint was violated."""
 
     code = "database.conflict"
 
 
 class DatabaseInvalidError(DatabaseError, InvalidError):
-    """The statement or a value is wrong; it will fail again."""
+    """The statement or a value is invalid; retrying will not help."""
 
     code = "database.invalid"
 
 
 class DatabaseLimitError(DatabaseError, LimitError):
-    """A deadline, a row limit, the waiting line, or memory ran out."""
+    """A timeout, row limit, queue limit or memory limit was exceeded."""
 
     code = "database.limit"
 
@@ -80,76 +77,80 @@ class DatabaseUnavailableError(DatabaseError, UnavailableError):
 
 
 class DatabaseFullError(DatabaseUnavailableError):
-    """No space is left where the database lies. Nothing of the change was kept."""
+    """The database's disk is full. The change was rolled back."""
 
     code = "database.full"
 
 
 class DatabaseCorruptError(DatabaseUnavailableError):
-    """The stored bytes are not what was written."""
+    """The database is corrupt."""
 
     code = "database.corrupt"
 
 
 class DatabaseAwayError(DatabaseUnavailableError):
-    """The server does not answer, or is starting or stopping. Nothing was changed; it is looked
-    for in the background, and until it is found every call fails at once."""
+    """The database server is unreachable, starting or stopping. Nothing was changed.
+
+    Calls fail fast while the store reconnects in the background.
+    """
 
     code = "database.away"
     retryable = True
 
 
 class DatabaseReadOnlyError(DatabaseUnavailableError):
-    """The server takes no changes: it is a standby, perhaps about to be promoted, or was made
-    read-only. Nothing was changed."""
+    """The database server is a standby or otherwise read-only. Nothing was changed."""
 
     code = "database.read_only"
     retryable = True
 
 
 class DatabaseStaleError(DatabaseUnavailableError):
-    """The server takes changes, and another one has been promoted in its place: what is written to it
-    would be lost. Nothing was changed; the other one is looked for in the background."""
+    """The server is a stale primary: another was promoted, so writes to it would be lost.
+
+    Nothing was changed; the store searches for the new primary in the background.
+    """
 
     code = "database.stale"
     retryable = True
 
 
 class DatabaseCredentialsError(DatabaseUnavailableError):
-    """The server does not let this node in."""
+    """The database server rejected this node's credentials."""
 
     code = "database.credentials"
 
 
 class DatabaseTlsError(DatabaseUnavailableError):
-    """The server's certificate does not prove that it is the server that was asked for, or there is
-    no agreement on TLS."""
+    """The server's certificate failed verification, or TLS negotiation failed."""
 
     code = "database.tls"
 
 
 class DatabaseConnectionsError(DatabaseUnavailableError):
-    """The server has as many connections as it takes."""
+    """The database server has reached its connection limit."""
 
     code = "database.connections"
     retryable = True
 
 
 class DatabaseOutcomeUnknownError(DatabaseUnavailableError):
-    """The connection was lost after a commit was sent and before its answer came: the change is
-    there whole, or not at all. Never repeated by itself; read before repeating."""
+    """The connection was lost during a commit, which may or may not have succeeded.
+
+    It is never retried automatically; read the data before retrying.
+    """
 
     code = "database.outcome_unknown"
 
 
 class DatabaseSchemaError(DatabaseConflictError):
-    """The database belongs to newer code, to another node, or to another program."""
+    """The database belongs to a newer release, another node, or another program."""
 
     code = "database.schema"
 
 
 class DatabaseMisuseError(DatabaseError, LocalProtocolError):
-    """Our bug: the store was used in a way its contract forbids."""
+    """The store was used in violation of its contract; a bug in NovaCron."""
 
     code = "database.misuse"
 
@@ -158,7 +159,7 @@ def busy_error(why: str, key: str) -> DatabaseLimitError:
     return DatabaseLimitError(
         "the database is busy",
         why=why,
-        remedy="slow down and try again, or raise the limit",
+        remedy="reduce the load and retry, or raise the limit",
         key=key,
     )
 
@@ -173,15 +174,15 @@ def closed_error() -> DatabaseUnavailableError:
 
 def bad_statement(why: str) -> DatabaseInvalidError:
     return DatabaseInvalidError(
-        "the database refused a statement",
+        "the database rejected a statement",
         why=why,
-        remedy="this is a defect in NovaCron; report it with this message",
+        remedy="this is a bug in NovaCron; report it with this message",
     )
 
 
 def too_many_rows(limit: int) -> DatabaseLimitError:
     return DatabaseLimitError(
-        "a query has too many rows", why=f"more than {limit}", remedy="narrow it"
+        "a query returned too many rows", why=f"the limit is {limit}", remedy="narrow the query"
     )
 
 
@@ -190,21 +191,24 @@ def stray_transaction() -> DatabaseMisuseError:
 
 
 class StoreStatistics(Record):
-    """Counted since the store was opened."""
+    """Database usage counters since the store was opened."""
 
     engine: str
     reads: int
     writes: int
     errors: int
     waiting: int
-    """Calls that wait for a connection at this moment."""
+    """Calls currently waiting for a connection."""
     connections: int
-    """Connections that are open at this moment."""
+    """Currently open connections."""
 
 
 class Reader(Protocol):
-    """The reading half of a store. All *within* values are seconds and include the wait for a
-    connection; ``None`` takes the configured ``database.query_timeout``."""
+    """The read-only interface of a store.
+
+    *within* is a timeout in seconds, including the wait for a connection; None means
+    ``database.query_timeout``.
+    """
 
     async def fetch_all(
         self,
@@ -214,18 +218,18 @@ class Reader(Protocol):
         limit: int = FETCH_LIMIT,
         within: float | None = None,
     ) -> list[Row]:
-        """All rows, :class:`DatabaseLimitError` if there are more than *limit*."""
+        """Return all rows of a query; raise :class:`DatabaseLimitError` if more than *limit*."""
         ...
 
     async def fetch_one(
         self, sql: str, parameters: Parameters | None = None, *, within: float | None = None
     ) -> Row | None:
-        """The first row, or None."""
+        """Return the first row of a query, or None."""
         ...
 
 
 class Store(Reader, Protocol):
-    """One database. Its opener calls :meth:`close`."""
+    """A read-write database. The code that opens it must call :meth:`close`."""
 
     @property
     def engine(self) -> str:
@@ -235,18 +239,17 @@ class Store(Reader, Protocol):
     async def execute(
         self, sql: str, parameters: Parameters | None = None, *, within: float | None = None
     ) -> int:
-        """Run one changing statement durably, as a transaction of its own; the rows changed."""
+        """Run one write statement in its own durable transaction; return the affected row count."""
         ...
 
     async def check(self, *, within: float | None = None) -> list[str]:
-        """The faults that the engine finds in its own storage."""
+        """Run the engine's integrity check, and return the problems found."""
         ...
 
     def statistics(self) -> StoreStatistics: ...
 
     async def close(self) -> None:
-        """Refuse new calls, let running statements end for a moment, interrupt the rest, close
-        every connection. Harmless when repeated."""
+        """Close all connections, interrupting statements after a short grace period (idempotent)."""
         ...
 
 

@@ -1,1 +1,1 @@
-"""The database's schema as steps. Imported by Alembic alone, and only when a step is pending."""
+"""Schema migrations. Imported only by Alembic, when a migration is pending."""

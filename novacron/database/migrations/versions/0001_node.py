@@ -1,4 +1,4 @@
-"""The node: whose database this is, its heartbeat, and the nodes registered in it."""
+"""Create the tables for the database owner, node heartbeats and node registrations."""
 
 import sqlalchemy as sa
 from alembic import op

@@ -1,4 +1,4 @@
-"""API tokens that every node of a cluster takes; of each a hash alone is kept."""
+"""Create the table of cluster-wide API tokens, which stores only their hashes."""
 
 import sqlalchemy as sa
 from alembic import op
@@ -15,9 +15,9 @@ def upgrade() -> None:
         sa.Column("id", sa.Text, primary_key=True),
         sa.Column("name", sa.Text, nullable=False),
         sa.Column("role", sa.Text, nullable=False),
-        # SHA-256, in hexadecimal: both engines keep text alike.
+        # SHA-256 in hex, since both engines handle text the same way.
         sa.Column("hash", sa.Text, nullable=False),
-        # A JSON list of what it is narrowed to.
+        # A JSON list of the resource patterns that restrict the token.
         sa.Column("resources", sa.Text, nullable=False),
         sa.Column("created", sa.Double, nullable=False),
         sa.Column("created_by", sa.Text, nullable=False),

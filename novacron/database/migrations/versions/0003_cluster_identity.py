@@ -1,4 +1,4 @@
-"""The owner of a shared database: the authority that the cluster's nodes trust."""
+"""Create the table that identifies a shared database's owner: the cluster CA."""
 
 import sqlalchemy as sa
 from alembic import op
@@ -13,7 +13,7 @@ def upgrade() -> None:
     op.create_table(
         "cluster_identity",
         sa.Column("slot", sa.Integer, sa.CheckConstraint("slot = 1"), primary_key=True),
-        # SHA-256 of the authority's public key, in hexadecimal.
+        # The hex SHA-256 of the CA's public key.
         sa.Column("authority", sa.Text, nullable=False),
         sa.Column("created", sa.Double, nullable=False),
         sa.Column("seal", sa.Text, nullable=False),

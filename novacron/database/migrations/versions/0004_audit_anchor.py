@@ -1,4 +1,4 @@
-"""Checkpoints of each node's audit log, kept where the node cannot rewrite them."""
+"""Create the table of audit log checkpoints, stored where the node cannot rewrite them."""
 
 import sqlalchemy as sa
 from alembic import op
@@ -14,7 +14,7 @@ def upgrade() -> None:
         "audit_anchor",
         sa.Column("node_id", sa.Text, primary_key=True),
         sa.Column("seq", sa.BigInteger, primary_key=True, autoincrement=False),
-        # Part of the key: two hashes of one record are evidence, and neither keeps the other out.
+        # Part of the key: two different hashes for one record are evidence, so both are stored.
         sa.Column("hash", sa.Text, primary_key=True),
         sa.Column("recorded", sa.Double, nullable=False),
     )
