@@ -42,7 +42,7 @@ NOTHING: Final = Verdict(0, 0, loss_based=False, regain=False, binding=False)
 
 
 class PacedLink(Protocol):
-    """The part that the pacer uses of :class:`~novacron.dwcp.amst.links.native.NativeLink`."""
+    """The part of :class:`~novacron.dwcp.amst.links.native.NativeLink` that the pacer uses."""
 
     transport: str
 
