@@ -59,8 +59,7 @@ class Model:
             raise ValueError("the test prediction's 10 % quantile is not below its 90 % quantile")
 
     def step(self, features: Array, hidden: Array, cell: Array) -> tuple[Array, Array, Array]:
-        """Run one LSTM step; return hidden state, cell and gates (input, forget, output,
-        candidate)."""
+        """Run one LSTM step; return the hidden state, cell and gates (i, f, o, g)."""
         sums = numpy.concatenate([features, hidden], axis=1) @ self._weights["gates"]
         sums += self._weights["gate_bias"]
         gates = numpy.tanh(sums).reshape(-1, 4, HIDDEN).transpose(1, 0, 2).copy()
