@@ -220,8 +220,8 @@ def _parts(new: list[runs.Run]) -> list[list[runs.Run]]:
 
 
 def _pack(part: list[runs.Run], values: list[array[int]], check: int) -> tuple[bytes, int]:
-    packed = runs.pack_runs(part)
-    body = packed + b"".join(runs.pack_leaves(leaves) for leaves in values)
-    prefix = _PREFIX.pack(len(body), len(packed))
+    packed_runs = runs.pack_runs(part)
+    body = packed_runs + b"".join(runs.pack_leaves(leaves) for leaves in values)
+    prefix = _PREFIX.pack(len(body), len(packed_runs))
     check = crc32(body, crc32(prefix, check))
     return prefix + _CHECK.pack(check) + body, check

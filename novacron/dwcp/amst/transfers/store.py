@@ -1,11 +1,10 @@
-"""The state of transfers on disk: one file for each outgoing transfer, one directory for each
-incoming one.
+"""On-disk transfer state: a file per outgoing transfer, a directory per incoming one.
 
 ::
 
     dwcp/outgoing/<id>.json             the request and its progress
-    dwcp/incoming/<id>/transfer.json    what the receiver agreed to
-    dwcp/incoming/<id>/entries          files opened and finished so far, a line each
+    dwcp/incoming/<id>/transfer.json    the request that the receiver accepted
+    dwcp/incoming/<id>/entries          files opened and finished so far, one per line
     dwcp/incoming/<id>/<name>.journal   chunks of one file (:mod:`~novacron.dwcp.amst.transfers.journal`)
 
 Everything here blocks on the disk: call it in a worker thread.

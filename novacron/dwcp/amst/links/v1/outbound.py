@@ -37,7 +37,7 @@ class ByteStream(Protocol):
 class _Flight(Record):
     """A frame that is sent but not yet acknowledged."""
 
-    moving: Sending
+    source: Sending
     credit: int
     """The window bytes it consumes."""
     size: int
@@ -46,7 +46,7 @@ class _Flight(Record):
 
 
 class _Loaded(Record):
-    moving: SendingObject
+    source: SendingObject
     piece: Piece
     credit: int
 
@@ -107,21 +107,21 @@ class Outbound:
         """Wake the sending tasks: there may be work."""
         self._work.unpark_all()
 
-    def add(self, moving: Sending) -> None:
-        self.moving[moving.key] = moving
-        self._queue.append(moving)
+    def add(self, source: Sending) -> None:
+        self.moving[source.key] = source
+        self._queue.append(source)
         self.sort()
 
-    def drop(self, moving: V1Transmission) -> None:
+    def drop(self, source: V1Transmission) -> None:
         """Remove a transmission; its in-flight frames hold window space until acknowledged."""
-        for mine in [mine for mine in self._queue if mine is moving]:
+        for mine in [mine for mine in self._queue if mine is source]:
             self._queue.remove(mine)
             del self.moving[mine.key]
         self.kick()
 
     def sort(self) -> None:
         """Reorder the send queue after a priority change."""
-        self._queue.sort(key=lambda moving: moving.priority)
+        self._queue.sort(key=lambda source: source.priority)
         self.kick()
 
     def limit(self, bytes_per_second: int) -> None:
@@ -146,15 +146,15 @@ class Outbound:
     def take_ack(self, ack: Ack) -> None:
         """Process an acknowledgement from the peer; raise FrameError if it is invalid."""
         key = (ack.object, ack.generation)
-        moving = self.moving.get(key)
+        source = self.moving.get(key)
         if ack.kind == AckKind.READ:
-            if isinstance(moving, SendingPipe):
-                moving.was_read(ack.offset)
+            if isinstance(source, SendingPipe):
+                source.was_read(ack.offset)
         elif ack.kind == AckKind.REFUSED:
             for place in [place for place in self._flights if place[0] == key]:
                 self.in_flight_bytes -= self._flights.pop(place).credit
-            if moving is not None:
-                moving.refused(ack.value, ack.offset)
+            if source is not None:
+                source.refused(ack.value, ack.offset)
         else:
             self._land(key, ack)
         self.progress_at = trio.current_time()
@@ -168,10 +168,10 @@ class Outbound:
         self.in_flight_bytes -= flight.credit
         if ack.kind != AckKind.ZERO:
             self.sent_bytes += flight.size
-        if isinstance(flight.moving, SendingPipe):
-            flight.moving.acknowledged(flight.size)
+        if isinstance(flight.source, SendingPipe):
+            flight.source.acknowledged(flight.size)
         elif flight.piece is not None:
-            flight.moving.acknowledged(flight.piece)
+            flight.source.acknowledged(flight.piece)
 
     # Scheduling ----------------------------------------------------------------------------
 
@@ -185,24 +185,24 @@ class Outbound:
         if wait:
             return None, wait, "limited"
         shortest = math.inf
-        for moving in self._queue:
-            if isinstance(moving, SendingPipe) != pipes or not moving.ready():
+        for source in self._queue:
+            if isinstance(source, SendingPipe) != pipes or not source.ready():
                 continue
-            wait = moving.bucket.wait(now)
+            wait = source.bucket.wait(now)
             if not wait:
-                return moving, 0.0, ""
+                return source, 0.0, ""
             shortest = min(shortest, wait)
         return None, shortest, "starved" if shortest == math.inf else "limited"
 
-    def _charge(self, moving: Sending, size: int, credit: int) -> None:
+    def _charge(self, source: Sending, size: int, credit: int) -> None:
         self.in_flight_bytes += credit
-        for bucket in (self._node_limit.bucket, self._bucket, moving.bucket):
+        for bucket in (self._node_limit.bucket, self._bucket, source.bucket):
             bucket.take(size, trio.current_time())
 
-    def _rotate(self, moving: Sending) -> None:
+    def _rotate(self, source: Sending) -> None:
         """Move a transmission behind the others of its priority."""
-        self._queue.remove(moving)
-        self._queue.append(moving)
+        self._queue.remove(source)
+        self._queue.append(source)
         self._queue.sort(key=lambda one: one.priority)
 
     async def _idle(self, wait: float, why: str) -> None:
@@ -220,21 +220,21 @@ class Outbound:
             if self._loaded is not None:
                 await self._idle(math.inf, "")
                 continue
-            moving, wait, why = self._choose(pipes=False)
-            if not isinstance(moving, SendingObject):
+            source, wait, why = self._choose(pipes=False)
+            if not isinstance(source, SendingObject):
                 await self._idle(wait, why)
                 continue
-            self._rotate(moving)
-            size = moving.next_size
-            self._charge(moving, size, size)
-            piece = await moving.next_piece()
-            if piece is None or moving.aborted:
-                self._charge(moving, -size, -size)
+            self._rotate(source)
+            size = source.next_size
+            self._charge(source, size, size)
+            piece = await source.next_piece()
+            if piece is None or source.aborted:
+                self._charge(source, -size, -size)
                 continue
             if piece.zeros:
-                self._charge(moving, -size, SMALL_CREDIT - size)
+                self._charge(source, -size, SMALL_CREDIT - size)
             credit = SMALL_CREDIT if piece.zeros else size
-            self._loaded = _Loaded(moving, piece, credit)
+            self._loaded = _Loaded(source, piece, credit)
             self.kick()
 
     async def write(self) -> None:
@@ -256,9 +256,9 @@ class Outbound:
                 await self._idle(wait, "")
 
     def _comes_first(self, pipe: SendingPipe, loaded: _Loaded | None) -> bool:
-        if loaded is None or pipe.priority < loaded.moving.priority:
+        if loaded is None or pipe.priority < loaded.source.priority:
             return True
-        return pipe.priority == loaded.moving.priority and not self._objects_turn
+        return pipe.priority == loaded.source.priority and not self._objects_turn
 
     def _batch(self) -> list[Ack]:
         batch: list[Ack] = []
@@ -282,23 +282,23 @@ class Outbound:
             await self.send(_frame(FrameType.END, pipe.key, offset), b"")
 
     async def _send_piece(self, loaded: _Loaded) -> None:
-        moving, piece, credit = loaded
+        source, piece, credit = loaded
         self._loaded = None
         self.kick()
-        if moving.aborted:
+        if source.aborted:
             self.in_flight_bytes -= credit
             return
-        offset = piece.first * moving.chunk_bytes
-        self._launch(offset, _Flight(moving, credit, piece.size, piece._replace(frame=bytearray())))
+        offset = piece.first * source.chunk_bytes
+        self._launch(offset, _Flight(source, credit, piece.size, piece._replace(frame=bytearray())))
         if piece.zeros:
-            frame = _frame(FrameType.ZERO, moving.key, offset)
+            frame = _frame(FrameType.ZERO, source.key, offset)
             await self.send(frame, wire.write_zero_run(piece.size))
         else:
-            frame = _frame(FrameType.DATA, moving.key, offset, piece.size)
+            frame = _frame(FrameType.DATA, source.key, offset, piece.size)
             await self._send_buffer(frame, piece.frame)
 
     def _launch(self, offset: int, flight: _Flight) -> None:
-        self._flights[flight.moving.key, offset] = flight
+        self._flights[flight.source.key, offset] = flight
 
     async def send(self, frame: Frame, payload: bytes) -> None:
         await self._send_buffer(frame, bytearray(wire.HEADER_BYTES) + payload)
