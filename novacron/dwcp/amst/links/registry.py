@@ -160,9 +160,8 @@ class Links:
 
         Raises:
           NetworkError: the node cannot be reached.
-          LinkRefusedError: the node refused the link.
+          LinkRefusedError: the node refused the link, or ``dwcp.amst.max_links`` is reached.
           PeerUnreachableError: the node did not respond.
-          LimitError: ``dwcp.amst.max_links`` is reached.
         """
         session = await self.session_with(node)
         peer = session.node_id
