@@ -55,7 +55,7 @@ logger = logging.getLogger("novacron.environment.resources")
 
 
 class HostBelowMinimumError(EnvironmentProbeError, InvalidError):
-    """The host has less than the configuration asks for, and ``resources.enforce`` is strict."""
+    """The host is below the configured minimum, and ``resources.enforce`` is strict."""
 
     code = "environment.host_below_minimum"
 
@@ -65,7 +65,7 @@ class Survey(Record):
 
     measured: Measured
     reasons: Mapping[str, str]
-    """By measured field: what narrows it below the host's own, or why it is unknown."""
+    """By measured field: what limits it to less than the host has, or why it is unknown."""
     free_disk_bytes: int
 
 
@@ -95,7 +95,7 @@ class Resources(ObservableComponent):
         environment: Environment | None,
         identity: Identity | None = None,
     ) -> None:
-        """*identity* is only waited for, so that what is logged here has the node's id."""
+        """*identity* is a dependency only so that log records carry the node's id."""
         self._settings = settings
         classes = configuration.settings.boot.criticality
         self._root = data_directory.root
@@ -103,8 +103,8 @@ class Resources(ObservableComponent):
             Listener("api", api.listen_address, api.port),
             Listener("network", network.listen_address, network.port),
         ]
-        # Unless they are configured as critical, the node goes on without metrics and data transfers,
-        # and their own components report a port that is taken.
+        # Unless monitoring and DWCP are configured as critical, the node can run without them, and
+        # they report a port conflict themselves.
         if classes.get("monitoring") == "critical":
             self._listeners.append(
                 Listener("monitoring", monitoring.listen_address, monitoring.port)
@@ -118,19 +118,16 @@ class Resources(ObservableComponent):
         self._survey = NOT_SURVEYED
         self._missing: list[Shortfall] = []
         self._disk = HEALTHY
-        """The result of the last check of the disk, which runs twice a minute."""
+        """The result of the last disk check, which runs twice a minute."""
         self._short = False
 
     async def initialize(self, nursery: trio.Nursery) -> None:
+        """Check the data directory, the listeners' ports and the host's size.
+
+        Raises DataDirectoryError, a NetworkError for a port, or HostBelowMinimumError if enforced.
         """
-        Raises:
-          DataDirectoryError: the data directory cannot be written, or is nearly full.
-          PortTakenError, PortDeniedError, AddressUnavailableError, AddressInvalidError: a listener
-            would not get its port.
-          HostBelowMinimumError: too small, where that is enforced.
-        """
-        # One hop to a thread for all of it; a file system that hangs leaves the thread behind and
-        # the start's deadline reports it.
+        # One thread for all checks. A hung file system abandons it, and the start deadline reports
+        # that.
         self._compare(await trio.to_thread.run_sync(self._look, abandon_on_cancel=True))
         self._judge()
 
@@ -141,8 +138,7 @@ class Resources(ObservableComponent):
         ]
 
     def preflight(self) -> None:
-        """Raises as :meth:`initialize`, but for a port that is taken: the node that has it may be the
-        one whose configuration is looked at."""
+        """Run the checks of :meth:`initialize`, but allow ports that a running node may be using."""
         for listener in self._listeners:
             with contextlib.suppress(PortTakenError):
                 check_ports([listener], self._machine)
@@ -168,26 +164,27 @@ class Resources(ObservableComponent):
                     storage.measure, str(self._root), abandon_on_cancel=True
                 )
             except OSError as exc:
-                return Health(HealthState.DEGRADED, f"the data directory's disk: {exc.strerror}")
+                return Health(
+                    HealthState.DEGRADED, f"cannot check the data directory's disk: {exc.strerror}"
+                )
             least = self._settings.min_free_disk_bytes
             free = f"{size(space.free_bytes)} free in {self._root}"
             if space.free_bytes >= (least * END_OF_SHORTAGE if self._short else least):
                 if self._short:
-                    logger.info("the disk has space again: %s", free)
+                    logger.info("disk space has recovered: %s", free)
                 self._short = False
                 return HEALTHY
             why = f"{free}, less than resources.min_free_disk_bytes ({size(least)})"
             if not self._short:
-                logger.error("the disk is full: %s. Free space there before changes fail.", why)
+                logger.error("the disk is full: %s; free some space before changes fail", why)
             self._short = True
-            # Not unhealthy: stopping the node frees nothing, and its VMs may still run.
+            # Not unhealthy: stopping the node frees nothing, and its VMs may still be running.
             return Health(HealthState.DEGRADED, why)
-        return Health(HealthState.DEGRADED, f"the disk of {self._root} does not answer")
+        return Health(HealthState.DEGRADED, f"the disk of {self._root} is not responding")
 
     @property
     def strict(self) -> bool:
-        """Whether a host below the minimum halts the boot: only where somebody asked for that. A host
-        that boots without a configuration file boots with its first one."""
+        """Whether a host below the minimum aborts the boot. Only if explicitly configured."""
         return self._settings.enforce == "strict"
 
     def statistics(self) -> Mapping[str, Any]:
@@ -233,8 +230,7 @@ class Resources(ObservableComponent):
         for field, value in self._survey.measured._asdict().items():
             if value is None and field != "network_bps":
                 self._warn(
-                    f"the host's {field.removesuffix('_bytes')} could not be found out, and was "
-                    f"not checked: {self._survey.reasons.get(field, 'no reason known')}"
+                    f"cannot determine the host's {field.removesuffix('_bytes')}, so it was not checked: {self._survey.reasons.get(field, 'unknown reason')}"
                 )
         if not self._missing:
             return
@@ -246,14 +242,14 @@ class Resources(ObservableComponent):
     def _too_small(self) -> HostBelowMinimumError:
         keys = ", ".join(missing.key for missing in self._missing)
         return HostBelowMinimumError(
-            "this host is below the minimum",
+            "this host is below the minimum resource requirements",
             why=", ".join(missing.text for missing in self._missing),
             remedy=f"use a larger host, lower {keys}, or set resources.enforce to warn",
             key=keys,
         )
 
     def _warn(self, message: str) -> None:
-        # A restart of this component says nothing new.
+        # Do not repeat a warning after a component restart.
         if message not in self._view.warnings():
             self._view.warn(message)
 
@@ -267,28 +263,28 @@ class Resources(ObservableComponent):
 
 
 def survey(machine: Machine, space: storage.Space) -> Survey:
-    """The resources of *machine* that this process may use, narrowed by affinity and control groups."""
+    """Measure the host resources that this process may use, after affinity and cgroup limits."""
     reasons: dict[str, str] = {}
     limit: cgroup.Limits | None = None
     try:
         limit = cgroup.limits(machine)
     except (OSError, ValueError) as exc:
-        # Without the limits any number might be too high, so none is claimed.
-        reasons["cpus"] = reasons["memory_bytes"] = f"control groups cannot be read ({exc})"
+        # Without the limits any figure might be too high, so report none.
+        reasons["cpus"] = reasons["memory_bytes"] = f"cannot read the cgroup limits ({exc})"
     cpus: float | None = None
     total: int | None = None
     if limit is not None:
         cpus = float(hardware.usable_cpus())
         if cpus < (os.cpu_count() or 0):
-            reasons["cpus"] = f"affinity leaves {cpus:g} of {os.cpu_count()}"
+            reasons["cpus"] = f"CPU affinity allows {cpus:g} of {os.cpu_count()}"
         if limit.cpus is not None and limit.cpus < cpus:
             cpus = limit.cpus
-            reasons["cpus"] = "limited by the control group's CPU quota"
+            reasons["cpus"] = "limited by the cgroup's CPU quota"
         try:
             total = hardware.memory(machine)["total_bytes"]
         except (OSError, NovaCronError) as exc:
             reasons["memory_bytes"] = str(exc)
         if total is not None and limit.memory_bytes is not None and limit.memory_bytes < total:
             total = limit.memory_bytes
-            reasons["memory_bytes"] = f"limited by control group {limit.path}"
+            reasons["memory_bytes"] = f"limited by cgroup {limit.path}"
     return Survey(Measured(cpus, total, space.total_bytes), reasons, space.free_bytes)

@@ -1,10 +1,8 @@
-"""One libpq connection, awaited on Trio: statements go out together, answers come back in order.
+"""A libpq connection in pipeline mode, driven by Trio without threads.
 
-The connection is in libpq's pipeline mode all its life, so that whatever belongs together (a setting,
-the statement, its preparation) is one round trip. Waiting is Trio's, on the socket; there
-is no thread. libpq's pages on its pipeline mode and on asynchronous commands document these calls;
-psycopg offers them as ``psycopg.pq``. psycopg's own connections in worker threads do half as many reads
-a second, and its ``AsyncConnection`` waits on asyncio.
+Pipelining makes a setting, a statement and its preparation one round trip. The calls are libpq's
+asynchronous API, through ``psycopg.pq``: psycopg's own connections in worker threads reach half the
+read rate, and its ``AsyncConnection`` requires asyncio.
 """
 
 from __future__ import annotations
@@ -43,17 +41,17 @@ from novacron.database.postgresql.timeline import Timeline
 from novacron.database.store import DatabaseMisuseError
 
 CANCEL_GRACE = 2.0
-"""Seconds the server gets to let go of a statement; then the connection is closed instead."""
+"""If the server has not cancelled a statement by then, the connection is closed."""
 
 PREPARE_AFTER = 2
-"""Uses on one connection after which a statement is prepared: what is run once is not worth it."""
+"""Per connection; a statement that runs only once is not worth preparing."""
 MOST_PREPARED = 200
-"""Prepared statements kept on a connection; each costs the server some kilobytes."""
+"""Per connection; each costs the server a few kilobytes."""
 CHUNK_ROWS = 512
-"""Rows libpq hands over at once, so that one too many is noticed long before the last."""
+"""Rows that libpq returns at a time, so that an oversized result is detected early."""
 
 IDLE = pq.TransactionStatus.IDLE
-# Plain numbers: comparing with members of an enumeration takes several times as long.
+# Plain ints: comparing enum members takes several times as long.
 _BAD = int(pq.ConnStatus.BAD)
 _TUPLES, _CHUNK = int(pq.ExecStatus.TUPLES_OK), int(pq.ExecStatus.TUPLES_CHUNK)
 _OK = int(pq.ExecStatus.COMMAND_OK)
@@ -65,18 +63,17 @@ _FAILURES = (int(pq.ExecStatus.FATAL_ERROR), int(pq.ExecStatus.NONFATAL_ERROR))
 
 
 class Connection:
-    """An open connection; made by :func:`novacron.database.postgresql.dial.dial`. Used by one task
-    at a time. Its holder calls :meth:`close`."""
+    """An open PostgreSQL connection, used by one task at a time. The owner must close it."""
 
     def __init__(self, raw: pq.abc.PGconn, endpoint: Endpoint, pinned: Mapping[str, str]) -> None:
-        """*pinned*: the settings that the session was begun with."""
+        """*pinned* holds the settings that the session was started with."""
         self.pinned = pinned
         self.endpoint = endpoint
         self.where = endpoint.address
         self.mode: Mode | None = None
         """The session's mode; None if it is unknown."""
         self.busy_since: float | None = None
-        """Trio's time of the last sign of life while something is under way."""
+        """Trio time of the last server activity while a statement is in progress."""
         self.idle_since = 0.0
         self.timeline: Timeline | None = None
         self._raw = raw
@@ -87,8 +84,8 @@ class Connection:
         self._prepared: dict[Key, bytes] = {}
         self._uses: dict[Key, int] = {}
         self._names = itertools.count()
-        # Names that no other connection uses: behind a pooler that hands sessions around, one that is
-        # not known fails, where another's statement of that name would be executed.
+        # Unique statement names: behind a pooler that shares sessions, an unknown name then fails
+        # instead of running another connection's statement.
         self._stem = secrets.token_hex(4).encode()
         self._expected: deque[Expected] = deque()
         self._answer = Answer()
@@ -105,12 +102,11 @@ class Connection:
 
     @property
     def status(self) -> int:
-        """The transaction status as of the last answer."""
+        """The transaction status as of the last response."""
         return self._raw.transaction_status
 
     def looks_alive(self) -> bool:
-        """Whether nothing has arrived unasked: a server that stops says so, or its kernel does.
-        One system call."""
+        """Return whether the idle connection is still open, normally with one system call."""
         if not self.usable:
             return False
         if not self._poll.poll(0):
@@ -119,21 +115,20 @@ class Connection:
             self._raw.consume_input()
         except DriverError:
             return False
-        # A notice is no reason; the end of the stream is only seen by a second look.
+        # A notice is harmless; EOF shows only on a second poll.
         return self._raw.status != _BAD and not self._poll.poll(0)
 
     def parameter(self, name: str) -> str:
-        """A setting the server reports by itself, such as ``in_hot_standby``."""
+        """Return a parameter that the server reports, such as ``in_hot_standby``."""
         return (self._raw.parameter_status(name.encode()) or b"").decode()
 
     @property
     def version(self) -> int:
-        """``150004`` for 15.4."""
+        """The server's version number: ``150004`` for 15.4."""
         return self._raw.server_version
 
     def close(self) -> None:
-        """Close the socket. A task that waits for it gets :class:`LostError`. Harmless when
-        repeated."""
+        """Close the connection; a waiting task gets :class:`LostError`. Idempotent."""
         if not self._closed:
             self._closed = True
             trio.lowlevel.notify_closing(self._descriptor)
@@ -144,10 +139,10 @@ class Connection:
     async def exchange(
         self, steps: Sequence[Step], deadline: float, mode: Mode | None = None
     ) -> Answer:
-        """Send *steps* and read every answer. With a *mode*, the session is in it before.
+        """Send *steps* in one round trip, after switching to *mode*, and read all results.
 
-        A failure of the server is in :attr:`Answer.error`. When the deadline passes, or the caller
-        is cancelled, the statement is cancelled on the server, and what became of it is read.
+        A server error is returned in :attr:`Response.error`. On a timeout or cancellation, the
+        statement is cancelled on the server and its outcome is read.
 
         Raises:
           OverdueError: *deadline* passed. Nothing was done.
@@ -169,8 +164,8 @@ class Connection:
                 await self._interrupt(answer)
             if answer.error is not None:
                 raise
-            # It was done before the cancellation got there; the next checkpoint raises that. (A
-            # statement commits at the synchronisation point after it, which was read.)
+            # The statement finished, and committed at its sync point, before the cancellation
+            # arrived. The next checkpoint raises Cancelled.
         if scope.cancelled_caught:
             with trio.CancelScope(shield=True):
                 await self._interrupt(answer)
@@ -179,7 +174,7 @@ class Connection:
         elif answer.overflow:
             with trio.CancelScope(shield=True):
                 await self._interrupt(answer)
-            # It was this cancellation that made it fail.
+            # The error was caused by our own cancellation.
             answer.overflow, answer.error = True, None
         self.busy_since = None
         if answer.error is not None:
@@ -193,8 +188,8 @@ class Connection:
             self.close()
             raise LostError("the server ended the session")
         if sqlstate(error) in STALE_STATEMENT and self._prepared:
-            # The next use prepares anew, under another name. What made the server forget them
-            # (DISCARD ALL) undid the session's mode too.
+            # Prepare again on next use, under new names. Whatever dropped the statements (DISCARD
+            # ALL) also reset the session's mode.
             answer.stale = True
             self._prepared.clear()
             self._uses.clear()
@@ -217,7 +212,7 @@ class Connection:
         for sql in mode.differences(self.mode):
             self._send_one(Step(Bound(sql)))
             self._expected[-1].setting = True
-            # Each for itself: a mode is for the next transaction, and this is its end.
+            # Sync after each setting: it applies only from the next transaction.
             self._raw.pipeline_sync()
             self._expected.append(Expected(-1))
         self.mode = mode
@@ -226,7 +221,7 @@ class Connection:
         raw, bound = self._raw, step.bound
         expected = Expected(step.rows, step.first)
         expected.optional = step.optional
-        # Not an optional step: a failed preparation would leave it without any answer.
+        # Optional steps are not prepared: a failed preparation would leave them without a result.
         if (bound.oids or step.rows) and not step.optional:
             key = (bound.sql, bound.oids)
             name = self._prepared.get(key)
@@ -246,7 +241,7 @@ class Connection:
     def _prepare(self, key: Key) -> bytes:
         name = b"n%s_%d" % (self._stem, next(self._names))
         if len(self._prepared) >= MOST_PREPARED:
-            # The oldest. It is used again at the cost of one more preparation.
+            # Evict the oldest; reusing it costs one more preparation.
             oldest = next(iter(self._prepared))
             self._raw.send_close_prepared(self._prepared.pop(oldest))
             self._expected.append(Expected(0))
@@ -261,16 +256,16 @@ class Connection:
             while self._raw.flush():
                 await self._wait_either()
                 if self._poll.poll(0):
-                    # A server whose output is not read stops reading, too.
+                    # The server stops reading if its output is not consumed.
                     self._raw.consume_input()
         except (DriverError, trio.ClosedResourceError) as error:
             self._lose(str(error), error)
 
     async def _wait_either(self) -> None:
-        """Until the socket takes or has something. Only where its buffer is full."""
+        """Wait until the socket is readable or writable. Used only when the send buffer is full."""
 
         async def wait(ready: Callable[[int], Awaitable[None]]) -> None:
-            # Once closed, its number may be another file's; the next use of the connection says so.
+            # Once closed, the descriptor may be reused; the next call reports the closure.
             if not self._closed:
                 with contextlib.suppress(trio.ClosedResourceError):
                     await ready(self._descriptor)
@@ -281,30 +276,29 @@ class Connection:
                 nursery.start_soon(wait, trio.lowlevel.wait_readable)
                 await wait(trio.lowlevel.wait_writable)
         except BaseExceptionGroup:
-            # A cancellation comes out as one of each task in a group, which nobody looks for.
+            # Raise a cancellation by itself, since callers do not expect it in a group.
             await trio.lowlevel.checkpoint_if_cancelled()
             raise
 
     async def _read(self, answer: Answer) -> None:
-        """Until nothing is expected any more. May be cancelled, and called again."""
+        """Read all outstanding results. May be cancelled and called again."""
         raw, expected = self._raw, self._expected
         try:
             while expected:
                 head = expected[0]
                 if not head.started:
                     head.started = True
-                    # A statement after a failure has no rows, and takes no mode.
+                    # After a failure, a statement has no rows and rejects chunked mode.
                     if head.rows > 0 and raw.pipeline_status != _FAILED:
                         raw.set_chunked_rows_mode(min(head.rows + 1, CHUNK_ROWS))
-                # get_result() would wait in C, and with it the whole process.
+                # get_result() would block the whole process.
                 while raw.is_busy():
                     await trio.lowlevel.wait_readable(self._descriptor)
                     raw.consume_input()
                     self.busy_since = trio.current_time()
                 result = raw.get_result()
                 if result is None:
-                    # The end of one statement's answers. Between a synchronisation point and what
-                    # follows it there is none.
+                    # None ends one statement's results. No None follows a sync point.
                     if raw.status == _BAD:
                         self._lose("the connection is closed")
                     if head.rows >= 0:
@@ -351,13 +345,14 @@ class Connection:
             if status not in _FAILURES:
                 self.close()
                 raise DatabaseMisuseError(
-                    "a statement speaks another protocol",
+                    "unsupported SQL statement",
                     why="COPY was sent as a plain statement",
                     remedy="use INSERT or SELECT",
                 )
 
     def _note_warning(self, result: pq.abc.PGresult) -> None:
-        """Called by libpq. A commit that is cancelled while it waits for a standby succeeds, and warns."""
+        """Handle a libpq notice: a commit cancelled while awaiting a standby succeeds with a
+        warning."""
         if says_unreplicated(result):
             self._answer.unreplicated = True
 
@@ -373,27 +368,22 @@ class Connection:
     # --- Interruption ----------------------------------------------------------------------------
 
     async def _interrupt(self, answer: Answer) -> None:
-        """Cancel on the server and read what became of it.
-
-        Raises:
-          LostError: that took too long, or the connection broke.
-        """
+        """Cancel the running statement and read its outcome; raise LostError if that fails."""
         with trio.move_on_after(CANCEL_GRACE):
             await self._flush()
             await self._ask_to_cancel()
             overflowed, answer.overflow = answer.overflow, False
             while self._expected:
-                # It may have been done already: then its answer is taken like any other, whole. Of
-                # more than the limit nothing is kept.
+                # If the statement had already finished, its result is read as usual, up to the row
+                # limit.
                 await self._read(answer)
                 overflowed, answer.overflow = overflowed or answer.overflow, False
             answer.overflow = overflowed
             return
-        self._lose("the server did not let go of a statement that was cancelled")
+        self._lose("timed out waiting for the server to cancel a statement")
 
     async def _ask_to_cancel(self) -> None:
-        """By a connection of its own, as the protocol wants it, with the same TLS. Where there is
-        nothing to cancel any more the server ignores it; it has done so when this returns."""
+        """Send a cancel request on a separate connection, and wait until it is processed."""
         if not self._expected:
             return
         try:
@@ -405,7 +395,7 @@ class Connection:
                 elif status == pq.PollingStatus.WRITING:
                     await trio.lowlevel.wait_writable(cancel.socket)
                 else:
-                    self._lose("the server takes no cancellation")
+                    self._lose("the cancel request failed")
             cancel.finish()
         except (DriverError, OSError) as error:
             self._lose(str(error), error)

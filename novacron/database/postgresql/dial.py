@@ -1,7 +1,7 @@
 """Opens a connection: resolves the name, logs in, and checks that the server is the primary.
 
-libpq looks names up in a way that blocks, so that is done before. The secrets are read anew each
-time: a password that was rotated is used from the next connection on.
+Names are resolved beforehand, because libpq's lookup blocks. Secrets are reread each time, so a
+rotated password takes effect on the next connection.
 """
 
 from __future__ import annotations
@@ -40,44 +40,38 @@ from novacron.database.store import (
 from novacron.errors import DatabaseError, NovaCronError
 
 OLDEST_SERVER = 140000
-"""From 14 on a server reports by itself whether it is a standby, which saves a round trip."""
+"""Since 14, the server reports whether it is a standby at login, which saves a round trip."""
 OLDEST_LIBRARY = 170000
-"""From 17 on libpq cancels without blocking and over TLS."""
+"""Since 17, libpq can cancel without blocking and over TLS."""
 
 SECOND_GRACE = 0.25
-"""Seconds the other servers get to say that they take changes, too, once one has. A standby says that it
-is none with the last packet of its login, which was begun at the same moment; this much is only
-waited for a server that is silent, or far away."""
+"""How long to wait for other servers once one is writable. Only silent or distant ones need it."""
 
 _SSL_REQUEST = struct.pack("!ii", 8, 80877103)
 """https://www.postgresql.org/docs/15/protocol-message-formats.html"""
 _UNTRUSTED = frozenset((2, 18, 19, 20, 21))
-"""X509_V_ERR_*: no issuer found, self-signed, no chain to an authority that is trusted."""
+"""X509_V_ERR_*: issuer not found, self-signed, or no chain to a trusted CA."""
 
 
 async def dial(
     target: Target, preferred: Endpoint | None = None, *, look: bool = True
 ) -> Connection:
-    """Connect to the server that takes changes: the *preferred* one if it does, else whichever of all
-    of them. Where several do, it is the one whose timeline is the newest.
+    """Connect to the PostgreSQL primary, trying *preferred* first.
 
-    A server that this node knows to be replaced is none of them.
-
-    Args:
-      look: whether to call :func:`identify`, which is a round trip; without it the caller does.
+    If several servers are writable, the newest timeline wins. With *verify* false, the caller must
+    call :func:`identify`, which costs a round trip.
 
     Raises:
-      DatabaseStaleError: a server takes changes although it was replaced.
-      DatabaseReadOnlyError: servers were reached, and all of them are standbys or read-only.
-      DatabaseError: of the first server that had another reason, or of the first, where none was
-        reached; see :mod:`novacron.database.store`.
+      DatabaseStaleError: a writable server is a superseded primary.
+      DatabaseReadOnlyError: all reachable servers are standbys or read-only.
+      DatabaseError: any other failure, from the first server that had one.
       SecretReferenceError: a secret cannot be read.
     """
     if pq.version() < OLDEST_LIBRARY:
         raise DatabaseUnavailableError(
             "the PostgreSQL driver is too old",
-            why=f"its libpq is {pq.version() // 10000}, and {OLDEST_LIBRARY // 10000} is needed",
-            remedy="install psycopg[binary] as requirements.lock has it",
+            why=f"libpq is version {pq.version() // 10000}, but {OLDEST_LIBRARY // 10000} is required",
+            remedy="install the version of psycopg[binary] in requirements.lock",
         )
     if preferred is None:
         return await _dial_any(target, target.endpoints, look)
@@ -87,12 +81,12 @@ async def dial(
         others = [endpoint for endpoint in target.endpoints if endpoint != preferred]
         if not others:
             raise
-    # With the preferred one: it may be there again, or say best what is wrong.
+    # Retry the preferred server too: it may be back, or have the most useful error.
     return await _dial_any(target, [preferred, *others], look)
 
 
 async def _dial_any(target: Target, endpoints: Sequence[Endpoint], look: bool) -> Connection:
-    """All at once: one that is silent delays none of the others."""
+    """Connect to all *endpoints* concurrently and return the connection to the primary."""
     if len(endpoints) == 1:
         return await dial_one(target, endpoints[0], look=look)
     found: dict[Endpoint, Connection] = {}
@@ -138,8 +132,7 @@ async def _keep_newest(found: dict[Endpoint, Connection], seconds: float) -> Non
 
 
 def _choose(failures: list[NovaCronError], target: Target) -> NovaCronError:
-    # Most telling first: a replaced primary, a server with a reason of its own, a standby, and last
-    # a server that is down.
+    # In order: a superseded primary, a specific server error, a standby, a server that is down.
     less = (DatabaseAwayError, DatabaseReadOnlyError)
     for kinds, wanted in ((DatabaseStaleError, True), (less, False), (DatabaseReadOnlyError, True)):
         for failure in failures:
@@ -151,8 +144,7 @@ def _choose(failures: list[NovaCronError], target: Target) -> NovaCronError:
 
 
 def _beside_others(failure: NovaCronError, failures: list[NovaCronError]) -> NovaCronError:
-    """A standby's error advises to promote it, which is wrong while its primary only restarts: so
-    name the other servers' errors, too."""
+    """Add the unreachable servers to a standby's error, since its primary may only be restarting."""
     others = "; ".join(
         f"{each.what}: {each.why}" for each in failures if isinstance(each, DatabaseAwayError)
     )
@@ -164,12 +156,7 @@ def _beside_others(failure: NovaCronError, failures: list[NovaCronError]) -> Nov
 
 
 async def dial_one(target: Target, endpoint: Endpoint, *, look: bool = True) -> Connection:
-    """Connect to this server; *look* as for :func:`dial`.
-
-    Raises:
-      DatabaseStaleError: it takes changes although it was replaced.
-      DatabaseError, SecretReferenceError: as :func:`dial`.
-    """
+    """Connect to one PostgreSQL server. Verifies and raises like :func:`dial`."""
     connection = await _dial_one(target, endpoint)
     if look:
         with closed_on_error(connection):
@@ -181,8 +168,8 @@ async def dial_one(target: Target, endpoint: Endpoint, *, look: bool = True) -> 
 async def identify(connection: Connection, seconds: float, *more: str) -> Callable[[str], Row]:
     """Check the settings of a new session, and set :attr:`Connection.timeline`.
 
-    *more* queries of one row each go in the same round trip. The function returned gives the row of
-    any of them, or raises its error.
+    The *more* single-row queries share the round trip. The returned function gives the row of any
+    of them, or raises its error.
 
     Raises:
       DatabaseAwayError: the connection was lost, or *seconds* passed.
@@ -194,12 +181,12 @@ async def identify(connection: Connection, seconds: float, *more: str) -> Callab
     deadline = trio.current_time() + seconds
     try:
         answer = await connection.exchange(steps, deadline)
-        # An optional step that was interrupted raises nothing by itself.
+        # An interrupted optional step does not raise by itself.
         await trio.lowlevel.checkpoint_if_cancelled()
         if answer.refused and trio.current_time() >= deadline:
             raise OverdueError
     except OverdueError:
-        raise away(where, f"it did not answer within {seconds:g} s") from None
+        raise away(where, f"timed out after {seconds:g} s") from None
     except LostError as error:
         raise away(where, error.why) from error
 
@@ -219,28 +206,28 @@ def settings_query(pinned: Mapping[str, str]) -> str:
 
 
 def check_settings(pinned: Mapping[str, str], row: Callable[[str], Row], where: str) -> None:
-    """Refuse a pooler: it drops settings, or hands the next statement to a session that has others.
-    The settings that a server reports unasked prove nothing: PgBouncer passes exactly these on."""
+    """Reject a connection pooler by checking that the *pinned* session settings arrived. They must
+    be queried: PgBouncer passes on exactly the ones that the server reports itself."""
     for (name, wanted), value in zip(pinned.items(), row(settings_query(pinned)), strict=True):
         if value != wanted:
             raise pooled(
                 where,
-                f"it drops the settings that a connection begins with: {name} is {value}, not {wanted}",
+                f"the connection's startup settings were dropped: {name} is {value}, not {wanted}",
             )
 
 
 async def _dial_one(target: Target, endpoint: Endpoint) -> Connection:
     timeout = target.settings.connect_timeout
-    failure: DatabaseError = away(endpoint.address, f"it did not answer within {timeout:g} s")
+    failure: DatabaseError = away(endpoint.address, f"timed out after {timeout:g} s")
     with trio.move_on_after(timeout) as whole:
         addresses = await _addresses(endpoint)
         for left, address in zip(range(len(addresses), 0, -1), addresses, strict=True):
             try:
-                # One that is silent leaves the others their share of the time.
+                # Split the time, so that a silent address does not starve the others.
                 with trio.move_on_after((whole.deadline - trio.current_time()) / left):
                     return await _open(target, endpoint, address)
             except (DatabaseAwayError, DatabaseReadOnlyError) as error:
-                # A name may stand for several servers; that one of them is a standby says more.
+                # A name may resolve to several servers; a standby's error is the more useful.
                 if not isinstance(failure, DatabaseReadOnlyError):
                     failure = error
     raise failure
@@ -252,7 +239,7 @@ async def _addresses(endpoint: Endpoint) -> list[str | None]:
     try:
         found = await trio.socket.getaddrinfo(endpoint.host, endpoint.port, type=socket.SOCK_STREAM)
     except OSError as error:
-        raise away(endpoint.address, f"its name cannot be looked up: {error.strerror}") from error
+        raise away(endpoint.address, f"cannot resolve the host name: {error.strerror}") from error
     except UnicodeError as error:
         # An invalid host name, such as one with two dots in a row.
         raise away(endpoint.address, NO_NAME) from error
@@ -270,8 +257,8 @@ async def _open(target: Target, endpoint: Endpoint, address: str | None) -> Conn
         try:
             status = pq.PollingStatus.WRITING
             while status != pq.PollingStatus.OK:
-                # Before its socket is asked for: a Unix socket that is not there, or an address
-                # without a way to it, has failed already and has none.
+                # Check before reading the socket: a missing Unix socket or an unroutable address
+                # fails immediately and has none.
                 if raw.status == pq.ConnStatus.BAD or status == pq.PollingStatus.FAILED:
                     raise await _explain(target, endpoint, address, raw)
                 descriptor = raw.socket
@@ -299,36 +286,34 @@ def _check_server(connection: Connection, target: Target) -> None:
     if connection.version < OLDEST_SERVER:
         raise DatabaseUnavailableError(
             f"PostgreSQL at {where} is too old",
-            why=f"it is version {connection.version // 10000}, and "
-            f"{OLDEST_SERVER // 10000} is needed",
+            why=f"the server is version {connection.version // 10000}, but {OLDEST_SERVER // 10000} is required",
             remedy="upgrade the server",
             key="database.postgresql.hosts",
         )
     check_primary(connection.parameter, where, target)
     if connection.parameter("default_transaction_read_only") == "on":
-        raise read_only(where, "its default_transaction_read_only is on")
+        raise read_only(where, "default_transaction_read_only is on")
 
 
 def check_primary(parameter: Callable[[str], str | None], where: str, target: Target) -> None:
-    """Refuse a standby, and a database that cannot store every text, by what the server reports."""
+    """Reject a standby server, or a database whose encoding cannot store all text."""
     encoding = parameter("server_encoding")
     if encoding not in ("UTF8", "SQL_ASCII"):
         raise DatabaseUnavailableError(
-            f"the database {target.settings.name} at {where} cannot keep every text",
-            why=f"its encoding is {encoding}",
-            remedy="make one with ENCODING 'UTF8' TEMPLATE template0, and copy what is in this one by a "
-            "backup",
+            f"the database {target.settings.name} at {where} has an unsupported encoding",
+            why=f"{encoding} cannot store all Unicode text",
+            remedy="create a database with ENCODING 'UTF8' TEMPLATE template0, and copy the data to it with a backup",
             key="database.postgresql.name",
         )
     if parameter("in_hot_standby") == "on":
-        raise read_only(where, "it is a standby that follows another server")
+        raise read_only(where, "the server is a standby")
 
 
 async def _explain(
     target: Target, endpoint: Endpoint, address: str | None, raw: pq.abc.PGconn
 ) -> DatabaseError:
-    """Why there is no connection. libpq says “certificate verify failed” whatever is wrong with a
-    certificate; then TLS is tried once more, with a library that says what."""
+    """Return the error for a failed connection attempt. libpq reports every certificate problem as
+    “certificate verify failed”, so TLS is retried with ``ssl`` for the details."""
     error = map_failed_login(
         raw.get_error_message(),
         endpoint.address,
@@ -345,7 +330,7 @@ async def _explain(
 
 
 async def _diagnose_tls(target: Target, endpoint: Endpoint, address: str) -> str:
-    """The fault of the server's certificate; empty if none is found."""
+    """Return what is wrong with the server's certificate, or "" if nothing is found."""
     settings = target.settings
     try:
         context = ssl.create_default_context(cafile=settings.ca_certificate)
@@ -354,7 +339,7 @@ async def _diagnose_tls(target: Target, endpoint: Endpoint, address: str) -> str
         async with stream:
             await stream.send_all(_SSL_REQUEST)
             if await stream.receive_some(1) != b"S":
-                return "the server has no TLS"
+                return "the server does not support TLS"
             tls = trio.SSLStream(stream, context, server_hostname=endpoint.host)
             await tls.do_handshake()
     except (OSError, trio.BrokenResourceError) as error:
@@ -368,9 +353,9 @@ def _certificate_fault(error: ssl.SSLCertVerificationError, endpoint: Endpoint) 
     if error.verify_code == 10:
         return "the server's certificate has expired"
     if error.verify_code == 9:
-        return "the server's certificate is not valid yet; one of the two clocks may be wrong"
+        return "the server's certificate is not yet valid; check the clocks of both hosts"
     if error.verify_code in _UNTRUSTED:
-        return "the server's certificate was not issued by an authority that is trusted here"
+        return "the server's certificate was not issued by a trusted CA"
     if error.verify_code in (62, 64):
-        return f"the server's certificate is not for {endpoint.host}"
-    return f"the server's certificate is not accepted: {error.verify_message}"
+        return f"the server's certificate does not match {endpoint.host}"
+    return f"the server's certificate was rejected: {error.verify_message}"

@@ -1,9 +1,8 @@
 """PostgreSQL's lifecycle: connect, check and migrate at boot, and watch its health afterwards.
 
-A boot whose database is in order pays for connecting and one round trip more. Further connections
-are opened when they are needed. A server that is away is waited for, at boot as later: calls
-fail at once meanwhile, and the node goes on when the server is back. What it is then found to hold may
-still end a boot.
+A normal boot costs one connection and one round trip; more connections are opened on demand. While
+the server is unavailable, calls fail fast and the node waits for it. If the database turns out to
+be unusable once it is back, the boot can still fail.
 """
 
 from __future__ import annotations
@@ -33,12 +32,11 @@ from novacron.errors import DatabaseError
 logger = logging.getLogger("novacron.database")
 
 FIRST_ATTEMPT = 5.0
-"""Seconds a boot looks for the server before it goes on without it. What a migration takes comes on top."""
+"""After this the boot continues without the server. A migration does not count towards it."""
 SAY_EVERY = 30.0
-"""Seconds between two times a boot says what it waits for."""
 
 LOCK_TIMEOUT = 30.0
-"""Seconds a boot's migration waits for a table; other nodes' statements queue behind it meanwhile."""
+"""How long a boot's migration waits for a table lock; other nodes' statements queue behind it."""
 
 _BEAT = f"{HEARTBEAT} RETURNING boot_id, (SELECT authority FROM cluster_identity WHERE slot = 1)"
 
@@ -72,7 +70,7 @@ class PostgresqlEngine(Engine[PostgresqlStore]):
         return store
 
     async def _wait_for_server(self, store: PostgresqlStore) -> None:
-        """Raises DatabaseError: the server is back, and its database cannot be used."""
+        """Reconnect until the server is back; raise DatabaseError if its database is unusable."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._report_outage, store)
             for pause in pauses_between_attempts():
@@ -95,20 +93,20 @@ class PostgresqlEngine(Engine[PostgresqlStore]):
             await trio.sleep(SAY_EVERY)
 
     async def _open_connection(self, target: Target, within: float = math.inf) -> Connection:
-        """A connection to a database that is ours and of the newest schema, found *within* seconds."""
+        """Connect *within* seconds, verify the database's cluster, and migrate it if needed."""
         with trio.move_on_after(within) as scope:
             with closed_on_error(await dial(target, look=False)) as connection:
                 if await self._is_ready(connection):
                     return connection
         if scope.cancelled_caught:
-            raise away(target.addresses, f"it did not answer within {within:g} s")
+            raise away(target.addresses, f"timed out after {within:g} s")
         with closed_on_error(connection):
             self._report("preparing to migrate the database")
             before = await trio.to_thread.run_sync(self._migrate, target, connection.endpoint)
             if not await self._is_ready(connection):
                 raise DatabaseCorruptError(
                     f"the database at {connection.where} was not migrated",
-                    why=f"its schema is still version {before}",
+                    why=f"the schema is still at version {before}",
                     key="database.postgresql.name",
                 )
         logger.info(
@@ -124,7 +122,7 @@ class PostgresqlEngine(Engine[PostgresqlStore]):
         return ready
 
     def _migrate(self, target: Target, endpoint: Endpoint) -> str | None:
-        """In a worker thread, on a blocking connection: SQLAlchemy needs one."""
+        """Migrate the schema on a blocking connection, as SQLAlchemy requires. Runs in a thread."""
         from novacron.database.postgresql.migrate import migrate_database
         from novacron.database.postgresql.session import Session
 
@@ -134,20 +132,20 @@ class PostgresqlEngine(Engine[PostgresqlStore]):
             )
 
     def _report_from_thread(self, message: str) -> None:
-        # Also how a wait for another node is given up when the boot is.
+        # This also ends a wait for another node if the boot is cancelled.
         trio.from_thread.check_cancelled()
         trio.from_thread.run_sync(self._report, message)
 
     # --- Serving ---------------------------------------------------------------------------------
 
     async def health(self, store: PostgresqlStore, depth: HealthDepth) -> Health:
-        """Unhealthy restarts the node, so it is only for damage and for another cluster's database.
-        A server that is away makes the node degraded."""
+        """Check the database's health; an unavailable server is only degraded. Unhealthy restarts
+        the node, so it is reserved for corruption and another cluster's database."""
         if store.pool.outage is not None:
             return Health(HealthState.DEGRADED, store.pool.outage.describe())
         if depth is HealthDepth.SHALLOW:
             return HEALTHY
-        # A little less than the check may take, so that the error names the slow part.
+        # Slightly below the check's deadline, so that the error names the slow part.
         seconds = depth.deadline * 0.8
         started = time.perf_counter()
         try:
@@ -163,26 +161,27 @@ class PostgresqlEngine(Engine[PostgresqlStore]):
         refusal = store.pool.refusal
         if refusal is not None:
             return Health(
-                HealthState.DEGRADED, f"reads and writes, and gets no more connections: {refusal}"
+                HealthState.DEGRADED,
+                f"reads and writes work, but new connections are refused: {refusal}",
             )
         if store.failover.rival is not None:
             return Health(HealthState.DEGRADED, str(store.failover.rival))
         elapsed = round(time.perf_counter() - started, 6)
         return Health(
             HealthState.HEALTHY,
-            "reads and writes",
+            "reads and writes work",
             {"seconds": elapsed, "server": store.pool.server},
         )
 
     async def _beat(self, store: PostgresqlStore, seconds: float) -> None:
-        """A real write and a real read, and whose database it is by now, in one round trip."""
+        """Write and read back a heartbeat, and verify the database's cluster, in one round trip."""
         beat = self._heartbeat()
         row = await store.execute_for_row(_BEAT, beat, within=seconds)
         if row is None or row[0] != beat["boot_id"]:
             raise DatabaseCorruptError(
-                f"the database at {store.pool.server} does not keep what is written",
-                why="the heartbeat read back is not the one written",
-                remedy="look for triggers or rules on its tables",
+                f"the database at {store.pool.server} does not store writes correctly",
+                why="the heartbeat that was read back differs from the one written",
+                remedy="check for triggers or rules on the database's tables",
                 key="database.postgresql.name",
             )
         check_authority(row[1], self._authorities, f"the database at {store.pool.server}")

@@ -16,9 +16,9 @@ DMI = "/sys/class/dmi/id"
 DMI_FILES = ("product_name", "sys_vendor", "board_vendor", "bios_vendor", "product_version")
 
 DEVICE_TREE = "/proc/device-tree/hypervisor/compatible"
-"""Names by falling precision, each ended by a zero: ``linux,kvm``, ``xen,xen-4.17``, ``xen,xen``."""
+"""NUL-terminated names, most specific first: ``linux,kvm``, ``xen,xen-4.17``, ``xen,xen``."""
 X86_FLAGS = re.compile(r"^flags\s*:", re.MULTILINE)
-"""ARM calls them features, and has none that tells of a hypervisor."""
+"""ARM has "features" instead, none of which indicates a hypervisor."""
 
 VENDORS = (
     ("KVM", "kvm"),
@@ -38,7 +38,7 @@ VENDORS = (
     ("Hyper-V", "microsoft"),
     ("Apple Virtualization", "apple"),
 )
-"""Starts of a firmware field, and what they mean. A table, because vendors are data."""
+"""Prefixes of DMI fields, and the hypervisor that each indicates."""
 
 
 def hypervisor_of(
@@ -49,14 +49,11 @@ def hypervisor_of(
     privileged_xen: bool,
     device_tree: str = "",
 ) -> tuple[str, str]:
-    """The kind of machine and what gave it away.
-
-    ``none`` means bare metal; ``other`` a hypervisor that does not say its name.
+    """Return the host's hypervisor (``none``: bare metal, ``other``: unnamed) and the evidence.
 
     Args:
-      hypervisor_flag: the flag that x86 shows to guests; None where the CPU has no such flag, and the
-        names of products must do.
-      device_tree: what the hypervisor node of a machine without DMI is compatible with.
+      hypervisor_flag: the x86 CPU flag; None on other CPUs, where product names must suffice.
+      device_tree: the hypervisor node's ``compatible`` string, for hosts without DMI.
     """
     if hypervisor_flag is None:
         is_guest = not any("metal" in field.lower() for field in dmi)
@@ -72,7 +69,7 @@ def hypervisor_of(
                 if kind in ("amazon", "google") and not is_guest:
                     return "none", "dmi"
                 return kind, "dmi"
-    # Hyper-V hides behind Microsoft's name, which Surface hardware carries too.
+    # Hyper-V reports only Microsoft's name, as Surface hardware does.
     if any(field.startswith("Microsoft Corporation") for field in dmi) and has_microsoft:
         return "microsoft", "dmi"
     if hypervisor_type:
@@ -86,10 +83,10 @@ def hypervisor_of(
 
 
 def virtualisation(machine: Machine) -> Value:
-    """Which hypervisor this machine runs on, and whether it can run guests itself.
+    """Return the hypervisor that this host runs under, and whether it can run VMs itself.
 
-    The order follows what ``systemd-detect-virt`` found out the hard way: firmware names first, since a
-    nested or enlightened guest shows the CPU signature of another hypervisor.
+    Like ``systemd-detect-virt``, checks firmware names first, since a nested or enlightened guest
+    shows another hypervisor's CPU signature.
     """
     cpuinfo = machine.read("/proc/cpuinfo")
     flags = parse_cpuinfo(cpuinfo)["flags"]
@@ -105,21 +102,21 @@ def virtualisation(machine: Machine) -> Value:
         "kind": kind,
         "source": source,
         "cpu_extensions": bool({"vmx", "svm"} & set(flags)),
-        # Whether it can be used is for the launcher to find out: the node's unit has no access.
+        # The launcher checks whether it is usable; the node's own unit has no access.
         "kvm": os.path.exists(machine.path("/dev/kvm")),
     }
 
 
 MANAGER = "/run/host/container-manager"
-"""Where container managers leave their name (systemd's container interface)."""
+"""Defined by systemd's container interface."""
 
 
 def container_of(
     *, manager: str | None, marks: Mapping[str, bool], release: str, variables: Mapping[str, str]
 ) -> tuple[str, str]:
-    """The kind of container and what gave it away; ``none`` outside of one.
+    """Return the container type (``none`` outside a container) and the evidence.
 
-    Kubernetes comes first: inside a pod the runtime's marks are there as well, and say less.
+    Kubernetes is checked first: a pod also has its runtime's less specific markers.
     """
     if variables.get("KUBERNETES_SERVICE_HOST"):
         return "kubernetes", "KUBERNETES_SERVICE_HOST"
@@ -138,7 +135,7 @@ def container_of(
 
 
 def container(machine: Machine) -> Value:
-    """Whether this process runs in a container, and in which kind."""
+    """Return the type of container that this process runs in, if any."""
     paths = ("/run/.containerenv", "/.dockerenv", "/proc/vz", "/proc/bc")
     kind, source = container_of(
         manager=machine.read_if_there(MANAGER),
@@ -150,7 +147,7 @@ def container(machine: Machine) -> Value:
 
 
 def parse_os_release(text: str) -> dict[str, str]:
-    """Fields of ``os-release(5)``, unquoted; lines of another shape are passed over."""
+    """Parse ``os-release(5)`` into unquoted fields, skipping malformed lines."""
     fields = {}
     for line in text.splitlines():
         key, separator, value = line.strip().partition("=")
@@ -170,7 +167,7 @@ def parse_uptime(text: str) -> float | None:
 
 
 def kernel(machine: Machine) -> Value:
-    """Kernel and distribution."""
+    """Return the host's kernel version, distribution and uptime."""
     name = os.uname()
     release = parse_os_release(machine.read_if_there("/etc/os-release") or "")
     return {
@@ -189,7 +186,7 @@ CLOCK_SOURCE = "/sys/devices/system/clocksource/clocksource0/current_clocksource
 
 
 def clock(machine: Machine) -> Value:
-    """Whether the clock is synchronised, as the kernel was told by the time service."""
+    """Return the kernel's clock synchronisation status and clock source."""
     state = native_clock.read()
     return {
         **state._asdict(),
