@@ -22,8 +22,7 @@ from novacron.security.audit.record import COLUMNS, parse
 FORMATS = ("jsonl", "csv", "cef")
 
 _FORMULA = re.compile(r"'*(?:[\t\r\n]|\s*[=+@-])")
-"""Matches a cell that a spreadsheet would evaluate. Such a cell always gets one more leading
-apostrophe, so the escaping is reversible."""
+"""Matches a cell that a spreadsheet would evaluate; one added apostrophe escapes it."""
 
 _SEVERITIES = {"denied": 6, "failure": 5}
 _NOTABLE = ("audit.restarted", "audit.head_rebuilt", "audit.repaired", "audit.lost")
