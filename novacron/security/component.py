@@ -171,7 +171,7 @@ class Security(ObservableComponent, ReloadableComponent):
         return self._settings.master_key.startswith("pkcs11:")
 
     def issuer(self) -> Issuer:
-        """Return the issuer of node certificates. Call in a thread: the first call imports X.509."""
+        """Return the node certificate issuer. Use a thread: the first call imports X.509."""
         from novacron.security.pki.issuer import Issuer
 
         return Issuer(
