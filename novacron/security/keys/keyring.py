@@ -74,7 +74,7 @@ class Keyring(StoredKeyring):
         insist: bool = False,
         now: Callable[[], float] = time.time,
     ) -> Keyring:
-        """Create an unopened keyring from the settings; for *retry_pin* see :class:`ModuleOptions`."""
+        """Create an unopened keyring from the security settings."""
         options = ModuleOptions.of(settings, directory, insist)
         return cls(
             directory, settings.master_key, settings.key_rotation_days, options=options, now=now

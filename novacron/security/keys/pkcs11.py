@@ -37,8 +37,7 @@ _PROGRAM = Path(__file__).with_name("pkcs11_process.py")
 _GRACE = 1.0
 """How long to wait for a killed process, whose driver may be stuck in the kernel."""
 _PAUSES = (0.05, 0.2)
-"""Short, because a restarted HSM only needs a new session, and SoftHSM hides a token only briefly
-while another process logs in."""
+"""Short: a restarted HSM needs only a new session, and SoftHSM hides a busy token briefly."""
 _SCRYPT = {"n": 2**14, "r": 8, "p": 1}
 """RFC 7914's third test vector: 50 ms and 16 MiB, paid only after a PIN was rejected."""
 
