@@ -229,11 +229,10 @@ class Authority:
     def handover(
         self, key: ec.EllipticCurvePublicKey, now: float, backdate: float, end: float
     ) -> str:
-        """Cross-sign the new CA's *key* with the current CA; return this handover certificate as
-        PEM.
+        """Cross-sign the new CA's *key* with the current CA; return the PEM certificate.
 
-        Subject and issuer are equal, because only self-issued certificates are exempt from the old
-        root's path length of 0 (RFC 5280 6.1.4 l).
+        Subject and issuer of this handover certificate are equal, because only self-issued
+        certificates are exempt from the old root's path length of 0 (RFC 5280 6.1.4 l).
         """
         present = self.certificate()
         end = min(end, present.not_valid_after_utc.timestamp())

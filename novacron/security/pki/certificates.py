@@ -290,7 +290,7 @@ class Certificates:
         )
 
     def succeeded_by(self, authority: str) -> bool:
-        """Return whether a peer's CA *authority* has replaced this node's issuer. No X.509 import."""
+        """Return whether a peer's CA has replaced this node's issuer. No X.509 import."""
         material = self.material
         return (
             self.joined is not None
