@@ -104,7 +104,7 @@ class MaterialSource(ABC):
         return sum.hexdigest()
 
     def _recorded(self, data: bytes, ca_data: bytes, *key: bytes) -> Material | None:
-        """Return the cached verification result for these files, if the certificate is valid now."""
+        """Return these files' cached verification result if the certificate is valid now."""
         try:
             body = documents.decode(self._record_path.read_bytes())
             if body["digest"] != self._digest(data, ca_data, *key):
