@@ -11,8 +11,7 @@ from novacron.record import Record
 
 SLOWER_BY_SHARE: Final = 0.20
 SLOWER_BY_SECONDS: Final = 0.020
-"""Both thresholds must be met: a ratio alone flags noise in a 1 ms component, and an absolute
-amount alone flags noise in a 10 s one."""
+"""Both must be exceeded: either alone would flag noise in very fast or very slow components."""
 
 
 class Change(Record):
