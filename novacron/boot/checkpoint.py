@@ -78,8 +78,7 @@ class BootState:
         """The digest and values of the running configuration."""
         self._remembering = threading.Lock()
         self.lock = trio.Semaphore(1, max_value=1)
-        """Serializes checkpoints and journal changes, so each step is before or after a checkpoint.
-        """
+        """Serializes checkpoints and journal changes, so no step overlaps a checkpoint."""
         self.quarantined: list[str] = []
         self.previous = self._read(self._checkpoint_path, _check_checkpoint)
         self._known_good = self._read(self._known_good_path, _check_known_good)
@@ -124,9 +123,8 @@ class BootState:
                 self.journal.compact()
 
     def remember_known_good(self) -> None:
-        """Save the configuration for ``--last-known-good`` if it changed. Raises StateWriteError."""
-        # A reload right after READY can race with the boot; the last writer must have the newer
-        # configuration.
+        """Save a changed configuration for ``--last-known-good``. Raises StateWriteError."""
+        # A reload right after READY races with the boot; the newer configuration must win.
         with self._remembering:
             digest, configuration = self._described
             if self._known_good is not None and self._known_good["digest"] == digest:
@@ -140,7 +138,7 @@ class BootState:
             self._known_good = body
 
     def known_good(self) -> JsonObject | None:
-        """Return ``{"boot_id", "digest", "configuration"}`` of the latest boot that reached READY."""
+        """Return the boot id, digest and configuration of the last successful boot."""
         return self._known_good
 
     def differs_from_known_good(self) -> bool:

@@ -119,7 +119,7 @@ class Engine:
         self._cleanup_scope.cancel()
 
     async def run(self) -> int:
-        """Run the node until it stops, and return the exit status. Cancellation stops it cleanly."""
+        """Run the node and return its exit status. Cancellation stops it cleanly."""
         self.runtime.origin = trio.current_time() - self._elapsed()
         async with trio.open_nursery() as outer:
             outer.start_soon(self._stop_when_cancelled)
@@ -329,8 +329,7 @@ class Engine:
                     nursery.start_soon(self.monitor.run)
 
     async def _remember_boot(self, report: JsonObject) -> None:
-        """Save the boot report and known good configuration. Shutdown waits for this; READY does
-        not."""
+        """Save the boot report and known good configuration; only shutdown waits for this."""
         try:
             await self._keep_report(report)
             if self._state is not None:

@@ -326,7 +326,7 @@ def _remark(record: ComponentRecord, now: float) -> str:
 
 
 def tick_step(span: float) -> float:
-    """Return an axis tick interval (1, 2 or 5 times 10^n) that gives about ten ticks over *span*."""
+    """Return an axis tick interval (1, 2 or 5 times 10^n) giving about ten ticks."""
     rough = max(span, 1e-6) / 10
     magnitude = 10.0 ** math.floor(math.log10(rough))
     for factor in (1.0, 2.0, 5.0):
