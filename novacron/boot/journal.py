@@ -142,7 +142,7 @@ class UndoJournal:
             self._steps = {step.id: step for step in pending}
 
     def relocate(self, before: Path, now: Path) -> list[UndoStep]:
-        """Move all steps to *new_dir*; drop and return those that act outside the data directory."""
+        """Move all steps to *new_dir*; drop and return those outside the data directory."""
         left: list[UndoStep] = []
         with self._lock:
             for step in list(self._steps.values()):

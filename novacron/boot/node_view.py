@@ -1,4 +1,4 @@
-"""The engine's side of :class:`novacron.component.NodeView`: the node's state and its boot report."""
+"""The engine's :class:`novacron.component.NodeView`: node state and the boot report."""
 
 from __future__ import annotations
 

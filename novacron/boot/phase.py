@@ -64,7 +64,7 @@ class PhaseRun:
             self.done.set()
 
     def _pump(self) -> None:
-        """Launch the queued units. The flag guards against re-entry by units that settle at once."""
+        """Launch the queued units; the flag stops units that settle at once from re-entering."""
         if self._pumping:
             return
         self._pumping = True

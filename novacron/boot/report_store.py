@@ -80,7 +80,7 @@ class ReportStore:
             raise
 
     def newest(self, count: int | None = None) -> tuple[list[Report], list[ReportError]]:
-        """Return the latest *count* readable reports, newest first, and the errors for any others."""
+        """Return the latest *count* readable reports, newest first, and any read errors."""
         reports: list[Report] = []
         problems: list[ReportError] = []
         for path in self.paths():
@@ -127,7 +127,7 @@ class ReportStore:
         return self.read(matches[0])
 
     def _stamp(self, report: Report, paths: list[Path]) -> str:
-        """Return the file name timestamp, always after the latest one even if the clock went back."""
+        """Return a file name timestamp that sorts last, even if the clock went back."""
         stamp = _format_stamp(report.started)
         if paths and (newest := paths[0].name.rpartition("Z-")[0]) >= stamp[:-1]:
             stamp = _next_stamp(newest) or stamp
