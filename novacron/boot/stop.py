@@ -23,10 +23,7 @@ from novacron.component import Component, ComponentState, Phase
 _log = logging.getLogger("novacron.boot")
 
 GRACE = 0.25
-"""Extra time after a component's stop deadline before it is abandoned.
-
-The deadline cancels ``shutdown``, so only code that ignores cancellation outlasts this.
-"""
+"""Time past the stop deadline before a component that ignores cancellation is abandoned."""
 
 
 class OrderedStop:

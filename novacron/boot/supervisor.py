@@ -54,10 +54,7 @@ class Supervisor:
         self._nursery: trio.Nursery | None = None
 
     async def run(self, task_status: trio.TaskStatus[None]) -> None:
-        """Supervise components until cancelled, first restarting any that failed during the boot.
-
-        Cancellation ends pending restarts, but not the components.
-        """
+        """Supervise components until cancelled, which ends restarts but not the components."""
         async with trio.open_nursery() as self._nursery:
             self._runtime.booting = False
             self._runtime.on_lost = self.lost

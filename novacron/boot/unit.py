@@ -66,10 +66,7 @@ class Invocation:
         self._stop_scope: trio.CancelScope | None = None
 
     async def run(self, deadline: float, on_ready: Callable[[], None]) -> None:
-        """Start the component by the Trio *deadline* and run it until stopped.
-
-        Raises only on outside cancellation.
-        """
+        """Start the component by the Trio *deadline* and run it; only cancellation raises."""
         began = trio.current_time()
         self._start_scope.deadline = deadline
         try:
@@ -149,7 +146,7 @@ def sole_cause(error: BaseException) -> BaseException:
 
 
 class Unit:
-    """A component's mutable state, for the Trio thread only. Times are seconds since process start."""
+    """A component's mutable state (Trio thread only). Times are seconds since process start."""
 
     # Above 30 attributes, CPython gives each instance a full dictionary.
     __slots__ = (

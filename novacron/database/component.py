@@ -99,10 +99,7 @@ class Database(PatientComponent, ObservableComponent):
             check_directory(self.path.parent)
 
     async def initialize(self, nursery: trio.Nursery) -> None:
-        """Open the database, or raise DatabaseError.
-
-        An unreachable server is not an error: the node waits for it (see :attr:`complete`).
-        """
+        """Open the database or raise DatabaseError; :attr:`complete` awaits an absent server."""
         if self._engine is None:
             # Reused across restarts, because it tracks data loss in this process.
             self._engine = await self._load_engine()
@@ -127,7 +124,7 @@ class Database(PatientComponent, ObservableComponent):
             await self._engine.close()
 
     async def health_check(self, depth: HealthDepth) -> Health:
-        """Check the database's health. An unreachable server is degraded, not a reason to restart."""
+        """Check the database's health. An unreachable server is only degraded: no restart."""
         if self._engine is None or self._store is None:
             return Health(HealthState.UNKNOWN, "not open")
         return await self._engine.health(self._store, depth)

@@ -52,10 +52,7 @@ COMMIT;
     LOST: ClassVar[str] = "the node has no record of any VM"
 
     async def load(self, kind: str) -> list[str]:
-        """Return all records of *kind*, ordered by id.
-
-        Invalid UTF-8 becomes surrogates, which invalidates only that record rather than the query.
-        """
+        """Return all records of *kind* by id; invalid UTF-8 spoils only its own record."""
         rows = await self._call(
             lambda raw: raw.execute(
                 "SELECT CAST(body AS BLOB) FROM record WHERE kind = ? ORDER BY id", (kind,)

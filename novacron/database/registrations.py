@@ -29,10 +29,7 @@ async def register(
 
 
 async def deregister(store: Store, node_id: NodeId, boot_id: str) -> bool:
-    """Mark a node's boot as stopped, and return whether a row changed.
-
-    Idempotent, and does not affect a later boot's registration.
-    """
+    """Mark one boot of a node as stopped (idempotent); return whether a row changed."""
     changed = await store.execute(
         "UPDATE node_registration SET stopped = :stopped"
         " WHERE node_id = :node_id AND boot_id = :boot_id AND stopped IS NULL",

@@ -14,10 +14,7 @@ from pathlib import Path
 MIGRATIONS = Path(__file__).parent / "migrations"
 
 SQLITE_SNAPSHOT = Path(__file__).parent / "sqlite" / "snapshot.sql"
-"""A dump of a fully migrated empty SQLite database.
-
-Regenerate it with ``python -m novacron.database.sqlite.snapshot``.
-"""
+"""A fully migrated empty database, dumped by ``python -m novacron.database.sqlite.snapshot``."""
 
 PROBES = (
     "SELECT slot, node_id, created, seal FROM node_identity LIMIT 1",
