@@ -89,10 +89,7 @@ class DatabaseCorruptError(DatabaseUnavailableError):
 
 
 class DatabaseAwayError(DatabaseUnavailableError):
-    """The database server is unreachable, starting or stopping. Nothing was changed.
-
-    Calls fail fast while the store reconnects in the background.
-    """
+    """The server is unreachable; nothing was changed. Calls fail fast until it reconnects."""
 
     code = "database.away"
     retryable = True
@@ -135,10 +132,7 @@ class DatabaseConnectionsError(DatabaseUnavailableError):
 
 
 class DatabaseOutcomeUnknownError(DatabaseUnavailableError):
-    """The connection was lost during a commit, which may or may not have succeeded.
-
-    It is never retried automatically; read the data before retrying.
-    """
+    """The connection was lost during a commit. Never retried; check the data first."""
 
     code = "database.outcome_unknown"
 
@@ -204,10 +198,9 @@ class StoreStatistics(Record):
 
 
 class Reader(Protocol):
-    """The read-only interface of a store.
+    """A store's read interface. *within* is a timeout in seconds (default ``query_timeout``).
 
-    *within* is a timeout in seconds, including the wait for a connection; None means
-    ``database.query_timeout``.
+    It includes the wait for a connection.
     """
 
     async def fetch_all(
@@ -249,7 +242,7 @@ class Store(Reader, Protocol):
     def statistics(self) -> StoreStatistics: ...
 
     async def close(self) -> None:
-        """Close all connections, interrupting statements after a short grace period (idempotent)."""
+        """Close all connections, interrupting statements after a grace period (idempotent)."""
         ...
 
 
