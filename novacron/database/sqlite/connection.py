@@ -1,9 +1,8 @@
 """Opens ``sqlite3`` connections, and runs statements on one under a deadline.
 
-Cancellation needs no watcher task. The loop marks a call whose caller was cancelled, and SQLite calls
-the progress handler every few thousand steps of its virtual machine; the handler looks. So a statement
-costs one hand-over and nothing else, and the caller gets control back only after the thread has let go
-of the connection: no two ever share it.
+Cancellation needs no watcher task: the event loop flags a cancelled call, and SQLite's progress
+handler checks the flag every few thousand VDBE steps. A statement thus costs one thread hand-over,
+and the caller resumes only after the thread has released the connection, so it is never shared.
 """
 
 from __future__ import annotations
@@ -23,12 +22,10 @@ from novacron.database.store import DatabaseLimitError, closed_on_error, stray_t
 from novacron.units import MIB
 
 PROGRESS_STEPS = 4000
-"""Virtual machine steps between two looks at the deadline: some 50 to 200 µs, which makes the look
-(under 1 µs) free and a cancellation prompt."""
+"""VDBE steps between deadline checks: 50 to 200 µs, so checks (under 1 µs) cost nothing."""
 
 BUSY_PAUSE = 0.005
-"""Seconds between two tries for a lock that another process holds. SQLite's own busy handler
-sleeps without looking at a cancellation, so it is switched off and this is used."""
+"""The pause between lock attempts. SQLite's busy handler ignores cancellation, so it is off."""
 
 _FAILURES = (sqlite3.Error, sqlite3.Warning, OverflowError, UnicodeError, MemoryError)
 """The driver's exceptions for a statement or a value. MemoryError is SQLite's own, SQLITE_NOMEM."""
@@ -36,14 +33,14 @@ _FAILURES = (sqlite3.Error, sqlite3.Warning, OverflowError, UnicodeError, Memory
 WAL_LIMIT_BYTES = 16 * MIB
 
 FIRST_READ = "SELECT count(*) FROM sqlite_schema"
-"""Makes SQLite recover the log and, inside a transaction, take its snapshot."""
+"""Makes SQLite recover the WAL and, inside a transaction, take its snapshot."""
 
 
 def open_writer(path: Path) -> sqlite3.Connection:
-    """The one connection that changes *path*, which must exist. Raises :class:`sqlite3.Error`."""
+    """Open the only write connection to the existing file *path*. Raises sqlite3.Error."""
     with closed_on_error(_open(path, "rw")) as raw:
-        # FULL: a commit is on the disk when the call returns, also after a power cut. The size
-        # limit keeps a burst of writes from leaving a huge log behind for good.
+        # FULL makes commits survive a power failure. The size limit keeps a burst of writes from
+        # leaving a huge WAL behind.
         raw.execute("PRAGMA journal_mode=WAL").close()
         raw.executescript(
             f"PRAGMA synchronous=FULL; PRAGMA foreign_keys=ON; "
@@ -53,18 +50,21 @@ def open_writer(path: Path) -> sqlite3.Connection:
 
 
 def open_scratch(path: Path) -> sqlite3.Connection:
-    """For filling *path*, which nothing reads before its writer has synced and renamed it: no
-    statement waits for the disk, and a crash may ruin the file. Raises :class:`sqlite3.Error`."""
+    """Open a fast, non-durable connection for filling a temporary database.
+
+    The caller must sync and rename *path* before anything reads it. Raises sqlite3.Error.
+    """
     with closed_on_error(_open(path, "rw")) as raw:
-        # Not a log: one that cannot be put back into the file when it is closed stays behind
-        # without a word.
+        # No WAL: if the checkpoint at close failed, it would be left behind silently.
         raw.executescript("PRAGMA synchronous=OFF; PRAGMA journal_mode=MEMORY")
     return raw
 
 
 def open_reader(path: Path) -> sqlite3.Connection:
-    """A connection that cannot change *path*: opening and closing it leaves the file and its log
-    as they were, byte for byte, even when the log needs recovery. Raises :class:`sqlite3.Error`."""
+    """Open a read-only connection that leaves the file and its WAL unchanged.
+
+    That holds even if the WAL needs recovery. Raises sqlite3.Error.
+    """
     with closed_on_error(_open(path, "ro")) as raw:
         raw.execute("PRAGMA cell_size_check=ON").close()
     return raw
@@ -87,9 +87,8 @@ def open_patiently(
 
 
 def transaction(raw: sqlite3.Connection) -> sqlite3.Connection:
-    """Begin a transaction, for ``with``: the driver commits at its end, or rolls back."""
-    # IMMEDIATE: the lock is taken here, where waiting for it is harmless, and not at the first
-    # change, where SQLite could only fail.
+    """Begin a transaction for use in ``with``, which commits or rolls back at its end."""
+    # IMMEDIATE takes the lock now, when waiting is safe; at the first write SQLite could only fail.
     raw.execute("BEGIN IMMEDIATE")
     return raw
 
@@ -98,28 +97,29 @@ def _open(path: Path, mode: str) -> sqlite3.Connection:
     return sqlite3.connect(
         f"{path.absolute().as_uri()}?mode={mode}",
         uri=True,
-        # 0: waiting for another process's lock is done in Connection.run, where it can be cut.
+        # Connection.run waits for locks instead, because it can be cancelled.
         timeout=0,
-        # None: transactions begin and end where this package says so, never by themselves.
+        # No implicit transactions.
         isolation_level=None,
-        # The boot's check opens it in another thread than the one that will use it.
+        # The boot check opens the connection in a different thread from its later user.
         check_same_thread=False,
         cached_statements=256,
     )
 
 
 class StatementInterruptedError(Exception):
-    """The statement ended because its caller was cancelled or the store is closing."""
+    """The statement was aborted because its caller was cancelled or the store is closing."""
 
 
 class Call:
-    """One statement on its way to a connection's thread and back. The thread writes the outcome
-    before it hands the call back and never again, so neither side needs a lock.
+    """A statement submitted to a connection's thread, and its result.
+
+    The thread writes the result only before handing the call back, so no lock is needed.
 
     Args:
-      work: runs in the thread; repeated while another process holds the lock.
-      within: seconds from now, the wait for a thread included.
-      joins: whether it may share a transaction with other changes.
+      work: Runs in the thread; retried while another process holds the lock.
+      within: The timeout in seconds, including the wait for a thread.
+      joins: Whether the call may share a transaction with other writes.
     """
 
     def __init__(
@@ -137,7 +137,7 @@ class Call:
 
 
 class Connection:
-    """Opened when first needed, and used by one thread at a time.
+    """A lazily opened SQLite connection, used by one thread at a time.
 
     Args:
       busy_timeout: seconds to wait for a lock another process holds.
@@ -154,19 +154,19 @@ class Connection:
         self._late = False
         self._closing = False
         self.damaged = False
-        """Set once SQLite reported damaged bytes through this connection."""
+        """Set once SQLite has reported corruption on this connection."""
 
     @property
     def is_open(self) -> bool:
         return self._raw is not None
 
     def adopt(self, raw: sqlite3.Connection) -> None:
-        """Use *raw*, opened already, instead of opening one on first use."""
+        """Use the already open connection *raw* instead of opening one lazily."""
         raw.set_progress_handler(self._should_stop, PROGRESS_STEPS)
         self._raw = raw
 
     def run(self, call: Call) -> Any:
-        """Do the work of *call* under its deadline. Afterwards no transaction is open.
+        """Run *call* under its deadline, leaving no transaction open.
 
         Raises:
           DatabaseError: mapped from what SQLite reported, or the deadline.
@@ -199,14 +199,14 @@ class Connection:
             self._leave_transaction()
 
     def run_group(self, calls: Iterable[Call], until: float) -> bool:
-        """Do the work of all *calls*, each a single change, in one transaction, and note in each its
-        value or error. A change that fails takes back itself alone, as it would outside a transaction.
-        Any but the first is interrupted at *until* (monotonic seconds): those before it wait.
+        """Run several single-write *calls* in one transaction, storing each result in its call.
+
+        A failing write rolls back only itself. Every call but the first is interrupted at *until*
+        (monotonic seconds), because the earlier ones are waiting for the commit.
 
         Returns:
-          False if nothing was kept, so that each that was taken from *calls* has to be run by itself:
-          the lock was not to be had, the commit failed, or SQLite took back everything with one of
-          them (no space, interrupted).
+          False if nothing was committed, so that each call taken must be rerun alone: the lock was
+          unavailable, the commit failed, or SQLite rolled everything back (disk full, interrupted).
         """
         raw = self._raw
         if raw is None:
@@ -221,7 +221,7 @@ class Connection:
                 except _FAILURES as error:
                     call.error = self._explain(error, call)
                 except Exception as error:
-                    # Before SQLite began with it: cancelled, or a value that raised of itself.
+                    # Raised before SQLite ran the statement: cancellation, or a failing parameter.
                     call.error = error
                 if self._late or not raw.in_transaction:
                     return False
@@ -236,11 +236,11 @@ class Connection:
         return True
 
     def interrupt(self) -> None:
-        """From any thread: make the running statement end, if there is one, and each that follows."""
+        """Abort the running statement and all later ones. Safe to call from any thread."""
         self._closing = True
         raw = self._raw
         if raw is not None:
-            # Its thread may be closing it at this very moment.
+            # The connection's thread may be closing it concurrently.
             with contextlib.suppress(sqlite3.ProgrammingError):
                 raw.interrupt()
 
@@ -257,8 +257,10 @@ class Connection:
         self._deadline = min(call.deadline, latest)
 
     def _should_stop(self) -> bool:
-        """Whether SQLite is to interrupt what it does; never outside a call, so that the outcome of a
-        commit or a rollback is known."""
+        """Return whether SQLite should interrupt the current call.
+
+        Never true outside a call, so that the outcome of a commit or rollback is always known.
+        """
         call = self._call
         if call is None:
             return False
@@ -267,12 +269,12 @@ class Connection:
 
     def _explain(self, error: Exception, call: Call) -> Exception:
         if isinstance(error, sqlite3.OperationalError):
-            # Lateness first: at its deadline a caller in the queue is cancelled, too.
+            # Check the timeout first: a queued caller is also cancelled at its deadline.
             if self._late:
                 return DatabaseLimitError(
                     "a database statement was interrupted",
-                    why=f"it ran longer than {call.within:g} s",
-                    remedy="ask for less at once, or raise the limit",
+                    why=f"the statement timed out after {call.within:g} s",
+                    remedy="request less data at once, or raise the timeout",
                     key="database.query_timeout",
                 )
             if self._closing or call.cancelled:
@@ -288,5 +290,5 @@ class Connection:
         try:
             raw.execute("ROLLBACK")
         except sqlite3.Error:
-            # A connection that cannot even roll back is not used again; closing it rolls back.
+            # Discard a connection that cannot roll back; closing it rolls back.
             self.close()

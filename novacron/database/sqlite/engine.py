@@ -1,4 +1,4 @@
-"""SQLite's lifecycle: open, check and migrate the file at boot, and watch its health afterwards."""
+"""The SQLite engine: opens, checks and migrates the file at boot, then monitors its health."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from novacron.errors import DatabaseError
 logger = logging.getLogger("novacron.database")
 
 BACKGROUND_CHECK_SECONDS = 3600.0
-"""Longest time the check of a large file may take; at the 50 MB/s of a slow disk this is 180 GB."""
+"""Enough to check 180 GB on a slow disk (50 MB/s)."""
 
 
 class SqliteEngine(Engine[SqliteStore]):
@@ -55,7 +55,7 @@ class SqliteEngine(Engine[SqliteStore]):
         for notice in opening.notices:
             self._dependencies.node.warn(notice)
             logger.warning(notice, extra={"path": str(plan.path)})
-        # Kept over restarts of the component: the operator has to learn of it.
+        # Survives restarts of the component, so that the operator learns of the loss.
         self._losses += opening.notices
         self._file_id = opening.file_id
         store = SqliteStore(
@@ -81,7 +81,7 @@ class SqliteEngine(Engine[SqliteStore]):
                 await trio.to_thread.run_sync(_note_suspicion, store.path)
 
     async def health(self, store: SqliteStore, depth: HealthDepth) -> Health:
-        """Data that were lost at boot keep the node degraded until its process ends."""
+        """Check the database's health; data lost at boot keeps it degraded until the node exits."""
         health = await self._check(store, depth)
         if health.state is HealthState.HEALTHY and self._losses:
             return Health(HealthState.DEGRADED, "; ".join(self._losses), health.details)
@@ -89,10 +89,10 @@ class SqliteEngine(Engine[SqliteStore]):
 
     async def _check(self, store: SqliteStore, depth: HealthDepth) -> Health:
         if store.damaged or self._suspect:
-            return Health(HealthState.UNHEALTHY, f"the database {store.path} is damaged")
+            return Health(HealthState.UNHEALTHY, f"the database {store.path} is corrupt")
         if depth is HealthDepth.SHALLOW:
             return HEALTHY
-        # A little less than the check may take, so that the error names the slow part.
+        # Stay under the health check's deadline, so that the error names the slow step.
         seconds = depth.deadline * 0.8
         started = time.perf_counter()
         try:
@@ -101,15 +101,13 @@ class SqliteEngine(Engine[SqliteStore]):
             if found != self._file_id:
                 return Health(
                     HealthState.UNHEALTHY,
-                    f"the database {store.path} was moved, deleted or replaced while the node "
-                    "runs: what is written now goes to the file that was there. Stop the node, "
-                    "put that file back, start the node",
+                    f"the database {store.path} was moved, deleted or replaced while the node is running, and writes still go to the original file; stop the node, put that file back, and start the node",
                 )
             await self._beat(store, seconds)
             details: dict[str, Any] = {"seconds": round(time.perf_counter() - started, 6)}
             if depth is HealthDepth.FULL:
                 return await self._check_pages(store, seconds - details["seconds"], details)
-            return Health(HealthState.HEALTHY, "reads and writes", details)
+            return Health(HealthState.HEALTHY, "reads and writes succeed", details)
         except DatabaseLimitError as error:
             return Health(HealthState.DEGRADED, str(error))
         except DatabaseError as error:
@@ -123,19 +121,19 @@ class SqliteEngine(Engine[SqliteStore]):
         except DatabaseLimitError:
             return Health(
                 HealthState.HEALTHY,
-                "reads and writes; too large to check every page in time",
+                "reads and writes succeed; too large to check every page in time",
                 details,
             )
         if findings:
             self._suspect = True
             return Health(HealthState.UNHEALTHY, "; ".join(findings[:3]), details)
-        return Health(HealthState.HEALTHY, "reads and writes", details)
+        return Health(HealthState.HEALTHY, "reads and writes succeed", details)
 
     def describe(self, store: SqliteStore) -> Mapping[str, Any]:
         return {"path": str(store.path)}
 
     async def _migrate(self, plan: Plan, opening: Opening) -> Opening:
-        """Back up, note how to undo, migrate, open again."""
+        """Back up the database, record the undo step, migrate the schema and reopen."""
         current, newest = opening.state.revision, revisions()[-1]
         try:
             self._report(f"migrating the database from version {current or 'none'} to {newest}")
@@ -153,8 +151,7 @@ class SqliteEngine(Engine[SqliteStore]):
         finally:
             with trio.CancelScope(shield=True):
                 await trio.to_thread.run_sync(opening.close)
-        # One thread call up to the open connections: a cancellation cannot come in between and
-        # leave them without an owner.
+        # A single thread call, so that a cancellation cannot leak the open connections.
         migrated = await trio.to_thread.run_sync(self._upgrade_and_open, plan, current)
         migrated.notices[:0] = opening.notices
         logger.info(
@@ -167,25 +164,25 @@ class SqliteEngine(Engine[SqliteStore]):
             fill(plan.path, plan.node_id)
             return open_database(plan)
         upgrade(plan.path)
-        # The copy just made is still needed to undo this boot, whatever is configured.
+        # Always keep the latest backup: it is needed to roll back this boot.
         prune_backups(plan.path, max(1, self._settings.backups))
         return open_database(plan)
 
     async def _beat(self, store: SqliteStore, seconds: float) -> None:
-        """A real write and a real read, of a row that is there for this."""
+        """Write the heartbeat row and read it back to prove that the database works."""
         beat = self._heartbeat()
         await store.execute(HEARTBEAT, beat, within=seconds)
         read = "SELECT boot_id FROM node_heartbeat WHERE node_id = :node_id"
         if await store.fetch_one(read, beat, within=seconds) != (beat["boot_id"],):
             raise DatabaseCorruptError(
-                f"the database {store.path} does not keep what is written",
-                why="the heartbeat read back is not the one written",
-                remedy="see whether another node or process writes to this file",
+                f"the database {store.path} lost a write",
+                why="the heartbeat read back differs from the one written",
+                remedy="check whether another node or process writes to this file",
                 key="database.path",
             )
 
     async def _check_in_background(self, store: SqliteStore) -> None:
-        """Raising here fails the component; its restart checks in the foreground and repairs."""
+        """Check all pages while serving; corruption fails the component, whose restart repairs it."""
         findings = await store.check(within=BACKGROUND_CHECK_SECONDS)
         if findings:
             self._suspect = True
@@ -196,7 +193,6 @@ class SqliteEngine(Engine[SqliteStore]):
 
 
 def _note_suspicion(path: Path) -> None:
-    # Without room for it the restart within this process still knows, and a new process finds out
-    # by its check.
+    # If the disk is full, this process still remembers, and a new one runs its own check.
     with contextlib.suppress(OSError):
         suspect_marker(path).touch(mode=0o600)

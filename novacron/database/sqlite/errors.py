@@ -1,4 +1,4 @@
-"""Every ``sqlite3`` exception, mapped once onto the taxonomy."""
+"""Maps ``sqlite3`` exceptions to NovaCron's database errors."""
 
 from __future__ import annotations
 
@@ -30,15 +30,14 @@ _CONFLICTS = frozenset(
     )
 )
 FULL_BYTES = 64 * KIB
-"""Free space below which a failed write is taken for a full disk: twice what SQLite allocates at
-once for the index of its log."""
+"""With less free space, a failed write counts as a full disk: twice a WAL index allocation."""
 
 DAMAGE = frozenset((sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_FORMAT))
-"""Primary codes that say the bytes are wrong, whatever was asked."""
+"""Primary result codes that mean corruption, whatever the statement."""
 
 
 def primary_code(error: sqlite3.Error) -> int:
-    """The low byte of the result code: the class of failure (https://sqlite.org/rescode.html)."""
+    """Return the primary result code of *error* (https://sqlite.org/rescode.html)."""
     code: int = getattr(error, "sqlite_errorcode", None) or sqlite3.SQLITE_ERROR
     return code & 0xFF
 
@@ -48,10 +47,10 @@ def is_busy(error: sqlite3.Error) -> bool:
 
 
 def is_damage(error: Exception) -> bool:
-    """Whether *error*, met while serving, can only come from bytes that are not what was written.
+    """Return whether *error*, raised in normal operation, means that the file is corrupt.
 
-    Text that is not UTF-8 counts: what writes here writes UTF-8, and the driver reports it without
-    a result code.
+    Invalid UTF-8 counts: NovaCron writes only UTF-8, and the driver reports it without a result
+    code.
     """
     if isinstance(error, sqlite3.Error) and hasattr(error, "sqlite_errorcode"):
         return primary_code(error) in DAMAGE
@@ -61,28 +60,28 @@ def is_damage(error: Exception) -> bool:
 
 
 def map_error(error: Exception, path: Path, *, read_only: bool = False) -> DatabaseError:
-    """The error to raise for *error*, which a statement on the database at *path* caused.
+    """Convert an exception from a statement on the database *path* to a DatabaseError.
 
-    No message repeats a parameter's value: values may be secrets.
+    Messages never include parameter values, which may be secrets.
     """
     if isinstance(error, sqlite3.Error) and hasattr(error, "sqlite_errorcode"):
         return _map_code(error, path, read_only)
     if is_damage(error):
-        return damaged(path, "it holds text that cannot be read")
+        return damaged(path, "the file contains invalid UTF-8 text")
     if isinstance(error, MemoryError):
         return DatabaseLimitError(
             "a value or a result is too large for the database",
-            why="SQLite got no memory for it (SQLITE_NOMEM)",
-            remedy="send or ask for less at once, or give the node more memory",
+            why="SQLite ran out of memory (SQLITE_NOMEM)",
+            remedy="send or request less data at once, or give the node more memory",
         )
-    # Raised by the module itself, before SQLite saw anything: a parameter is missing or has a
-    # type or size that cannot be stored.
+    # Raised by the driver before SQLite ran: a parameter is missing, or has an unsupported type or
+    # size.
     return bad_statement(str(error))
 
 
 @contextmanager
 def mapped_errors(path: Path) -> Iterator[None]:
-    """Raise SQLite's errors in the block as :func:`map_error` maps them."""
+    """Convert SQLite errors raised in the block with :func:`map_error`."""
     try:
         yield
     except sqlite3.Error as error:
@@ -90,7 +89,7 @@ def mapped_errors(path: Path) -> Iterator[None]:
 
 
 def _is_full(directory: Path) -> bool:
-    """SQLite reports a log index or a page that finds no space as an input/output error."""
+    """Return whether the file system is full, which SQLite may report as an I/O error."""
     try:
         place = os.statvfs(directory)
     except OSError:
@@ -100,20 +99,19 @@ def _is_full(directory: Path) -> bool:
 
 def _map_code(error: sqlite3.Error, path: Path, read_only: bool) -> DatabaseError:
     code = primary_code(error)
-    why = f"SQLite says “{error}” ({error.sqlite_errorname})"
+    why = f"SQLite reported “{error}” ({error.sqlite_errorname})"
     if code in (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED, sqlite3.SQLITE_PROTOCOL):
         return DatabaseTransientError(
             f"the database {path} is locked",
-            why="another process kept its lock longer than database.busy_timeout",
-            remedy=f"find it with “fuser {path}” and end it, or raise the timeout",
+            why="another process held the lock longer than database.busy_timeout",
+            remedy=f"find that process with “fuser {path}” and stop it, or raise the timeout",
             key="database.busy_timeout",
         )
     if code == sqlite3.SQLITE_FULL or (code == sqlite3.SQLITE_IOERR and _is_full(path.parent)):
         return DatabaseFullError(
             f"the database {path} cannot grow",
-            why="no space is left on its file system, or a quota is used up; "
-            "nothing of the change was kept",
-            remedy=f"free space below {path.parent}, or move the file and set database.path",
+            why="no space left on the file system, or quota exceeded; the change was rolled back",
+            remedy=f"free up space under {path.parent}, or move the file and set database.path",
             key="database.path",
         )
     if code in DAMAGE:
@@ -121,9 +119,9 @@ def _map_code(error: sqlite3.Error, path: Path, read_only: bool) -> DatabaseErro
     if code == sqlite3.SQLITE_READONLY:
         if read_only:
             return DatabaseInvalidError(
-                "a changing statement was sent through a read",
+                "a write statement was run on a read-only connection",
                 why=why,
-                remedy="this is a defect in NovaCron; report it with this message",
+                remedy="this is a bug in NovaCron; report it with this message",
             )
         return DatabaseUnavailableError(
             f"the database {path} cannot be written",
@@ -143,19 +141,19 @@ def _map_code(error: sqlite3.Error, path: Path, read_only: bool) -> DatabaseErro
         return DatabaseUnavailableError(
             f"reading or writing the database {path} failed",
             why=why,
-            remedy="look at the kernel's log for the disk below it",
+            remedy="check the kernel log for disk errors",
             key="database.path",
         )
     if code == sqlite3.SQLITE_CONSTRAINT:
         kind = (
             DatabaseConflictError if error.sqlite_errorcode in _CONFLICTS else DatabaseInvalidError
         )
-        return kind("the database refused a change", why=str(error))
+        return kind("the database rejected a write", why=str(error))
     if code in (sqlite3.SQLITE_TOOBIG, sqlite3.SQLITE_NOMEM):
         return DatabaseLimitError(
             "a value or a result is too large for the database",
             why=why,
-            remedy="send less at once",
+            remedy="send less data at once",
         )
     if code == sqlite3.SQLITE_SCHEMA:
         return DatabaseTransientError("the schema changed while a statement ran", why=why)
@@ -164,8 +162,8 @@ def _map_code(error: sqlite3.Error, path: Path, read_only: bool) -> DatabaseErro
 
 def damaged(path: Path, why: str) -> DatabaseCorruptError:
     return DatabaseCorruptError(
-        f"the database {path} is damaged",
+        f"the database {path} is corrupt",
         why=why,
-        remedy="restart the node: it sets the file aside, keeps it, and restores a backup",
+        remedy="restart the node, which quarantines the file and restores a backup",
         key="database.path",
     )

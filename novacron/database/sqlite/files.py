@@ -1,4 +1,4 @@
-"""The files of a SQLite database: the file itself, its log and its index. All functions block."""
+"""File operations on a SQLite database, its WAL and its WAL index. All functions block."""
 
 from __future__ import annotations
 
@@ -15,23 +15,25 @@ SQLITE_MAGIC = b"SQLite format 3\0"
 
 
 def side_files(path: Path) -> tuple[Path, Path]:
-    """The write-ahead log of *path*, and the log's index."""
+    """Return the paths of the database's write-ahead log and WAL index."""
     return Path(f"{path}-wal"), Path(f"{path}-shm")
 
 
 def replacement(path: Path) -> Path:
-    """Where a file waits, complete and durable, just before it takes the place of *path*."""
+    """Return the staging path of a complete, durable file that is about to replace *path*."""
     return path.with_name(f".{path.name}.replacement")
 
 
 def suspect_marker(path: Path) -> Path:
-    """The file whose presence says that damage was met in *path* while the node served from it:
-    the next opening checks every page first, whatever its size and the configuration."""
+    """Return the path of the marker that records corruption seen in *path* at run time.
+
+    If it exists, the next open checks every page first, whatever the size and configuration.
+    """
     return path.with_name(f"{path.name}.suspect")
 
 
 def file_id(path: Path) -> tuple[int, int] | None:
-    """Which file *path* names at this moment: device and inode, None where there is none."""
+    """Return the device and inode of *path*, or None if it does not exist."""
     try:
         status = os.stat(path)
     except (FileNotFoundError, NotADirectoryError):
@@ -51,13 +53,13 @@ def total_size(path: Path) -> int:
 
 
 def create_private(path: Path) -> None:
-    """Make an empty file with mode 0600; SQLite gives its side files the same."""
+    """Create an empty file with mode 0600, which SQLite copies to the WAL and its index."""
     path.touch(mode=0o600, exist_ok=False)
 
 
 @contextmanager
 def temporary_database(path: Path) -> Iterator[Path]:
-    """An empty file *path*, removed with its side files unless the block renames it."""
+    """Create the empty file *path*; remove it and its side files unless the block renames it."""
     parts = (path, Path(f"{path}-journal"), *side_files(path))
     for part in parts:
         part.unlink(missing_ok=True)
@@ -71,7 +73,7 @@ def temporary_database(path: Path) -> Iterator[Path]:
 
 
 def sync_file(path: Path) -> None:
-    """Wait until what was written to *path* is on the disk."""
+    """Flush *path* to disk with fsync."""
     descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
         os.fsync(descriptor)
@@ -85,8 +87,8 @@ def rename_durably(source: Path, target: Path) -> None:
 
 
 def overwrite(ready: Path, path: Path) -> None:
-    """Put *ready* in the place of the database *path*."""
-    # The log goes first: an old log beside a new file would be replayed into it.
+    """Replace the database *path* with the file *ready*."""
+    # Remove the WAL first, or it would be replayed into the new file.
     for part in side_files(path):
         part.unlink(missing_ok=True)
     fsync_directory(path.parent)
@@ -94,7 +96,7 @@ def overwrite(ready: Path, path: Path) -> None:
 
 
 def stamped_name(directory: Path, prefix: str, suffix: str = "") -> Path:
-    """An unused name in *directory* with the present time in it."""
+    """Return an unused, timestamped path in *directory*."""
     stamp = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
     path, attempt = directory / f"{prefix}{stamp}{suffix}", 0
     while os.path.lexists(path):

@@ -1,4 +1,4 @@
-"""Base class of the SQLite files that belong to this host alone, whatever ``database.engine`` says."""
+"""Base class for node-local SQLite files, which ignore ``database.engine``."""
 
 from __future__ import annotations
 
@@ -22,16 +22,18 @@ T = TypeVar("T")
 
 
 class HostFile:
-    """The file *path*. Calls take turns in a worker thread; one that is cancelled ends first, so that
-    its caller knows the outcome."""
+    """A node-local SQLite file whose calls run one at a time in a worker thread.
+
+    A cancelled call still finishes, so that its caller knows the outcome.
+    """
 
     SCHEMA: ClassVar[str]
-    """Statements that make the tables and set ``user_version`` to :attr:`VERSION`, in one transaction."""
+    """One transaction that creates the tables and sets ``user_version`` to :attr:`VERSION`."""
     VERSION: ClassVar[int]
     HOLDS: ClassVar[str]
-    """Its content, in an operator's words."""
+    """What the file contains, for messages to the operator."""
     LOST: ClassVar[str]
-    """The consequence of losing both the file and its copy."""
+    """The consequence of losing both the file and its backup."""
 
     def __init__(self, path: Path, data: DataDirectory) -> None:
         self.path = path
@@ -40,15 +42,15 @@ class HostFile:
         self._turn = trio.Lock()
 
     async def open(self) -> list[str]:
-        """Make or open the file; sentences that the operator must see.
+        """Create or open the file, and return warnings for the operator.
 
         Raises:
-          DatabaseError: it cannot be used, or a newer release wrote it.
+          DatabaseError: The file is unusable, or a newer release wrote it.
         """
         return await trio.to_thread.run_sync(self._open)
 
     async def close(self) -> None:
-        """Harmless when repeated."""
+        """Close the file. Idempotent."""
         with trio.CancelScope(shield=True):
             async with self._turn:
                 raw, self._raw = self._raw, None
@@ -61,7 +63,7 @@ class HostFile:
             if raw is None:
                 raise DatabaseUnavailableError(
                     f"cannot use {self.path}",
-                    why="the node has not opened it, or is stopping",
+                    why="the node has not opened the file yet, or is stopping",
                     remedy="try again when the node is ready",
                 )
             try:
@@ -70,7 +72,7 @@ class HostFile:
                 raise map_error(error, self.path) from error
 
     async def _change(self, work: Callable[[sqlite3.Connection], T]) -> T:
-        """Run *work* in a transaction that is on the disk when this returns."""
+        """Run *work* in a transaction that is durable when this returns."""
 
         def change(raw: sqlite3.Connection) -> T:
             with transaction(raw):
@@ -79,7 +81,7 @@ class HostFile:
         return await self._call(change)
 
     async def erase_history(self) -> None:
-        """Leave no trace of replaced content in free pages, the log or the backup copy."""
+        """Erase overwritten data from free pages, the WAL and the backup."""
 
         def erase(raw: sqlite3.Connection) -> None:
             raw.executescript("VACUUM; PRAGMA wal_checkpoint(TRUNCATE)")
@@ -90,7 +92,7 @@ class HostFile:
     # --- In a worker thread ----------------------------------------------------------------------
 
     def _restored(self, raw: sqlite3.Connection) -> None:
-        """An older copy took the place of a damaged file."""
+        """Hook called after a corrupt file was replaced with its backup or an empty file."""
 
     def _open(self) -> list[str]:
         notices: list[str] = []
@@ -115,7 +117,7 @@ class HostFile:
             if version > self.VERSION:
                 raise DatabaseSchemaError(
                     f"cannot use {self.path}",
-                    why=f"a newer release wrote it (version {version}, this one knows {self.VERSION})",
+                    why=f"a newer release wrote the file (version {version}; this release supports {self.VERSION})",
                     remedy="start the newer release",
                 )
             if version == 0:
@@ -132,7 +134,7 @@ class HostFile:
         return self.path.with_suffix(".backup")
 
     def _copy(self, raw: sqlite3.Connection) -> None:
-        """A copy from each start, for the day the file is damaged. Not having one stops nobody."""
+        """Refresh the backup that is used to recover from corruption; failures are ignored."""
         temporary = self._backup.with_suffix(".new")
         with contextlib.suppress(sqlite3.Error, OSError):
             temporary.unlink(missing_ok=True)
@@ -146,10 +148,10 @@ class HostFile:
         for part in side_files(self.path):
             with contextlib.suppress(FileNotFoundError):
                 self._data.quarantine(part)
-        text = f"{self.HOLDS}, {self.path}, was damaged and lies in {kept}"
+        text = f"{self.HOLDS}, {self.path}, was corrupt and was moved to {kept}"
         if self._backup.exists():
             os.link(self._backup, self.path)
             self._backup.unlink()
-            return f"{text}; the copy from the node's last start took its place"
+            return f"{text}; restored the backup from the node's last start"
         create_private(self.path)
-        return f"{text}; there was no copy, so {self.LOST}"
+        return f"{text}; there was no backup, so {self.LOST}"

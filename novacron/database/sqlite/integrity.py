@@ -1,8 +1,7 @@
-"""Checks a database file for damage, and moves a damaged one into the quarantine.
+"""Checks a database file for corruption, and quarantines a corrupt one.
 
-Looking never changes the file: it is opened read-only, and neither the file nor its log is
-written, so that what lies in the quarantine is what was found, byte for byte. (SQLite rebuilds the
-``-shm`` index from the log whenever it opens a database; it holds no data of its own.)
+Checks are read-only, so a quarantined file and its WAL are exactly as they were found. (SQLite
+rebuilds the ``-shm`` index from the WAL on every open; it holds no data of its own.)
 
 All functions block; call them in a worker thread.
 """
@@ -35,13 +34,13 @@ _DAMAGE_AT_BOOT = DAMAGE | {sqlite3.SQLITE_ERROR, sqlite3.SQLITE_TOOBIG, sqlite3
 
 
 def is_damage_at_open(error: Exception) -> bool:
-    """Whether *error*, met while a database is opened, means that the file is damaged.
+    """Return whether *error*, raised while opening a database, means that it is corrupt.
 
-    Every statement of the boot is constant and right, so that even “no such table” and text that
-    is not UTF-8 (which has no result code) can only come from the file.
+    The boot's statements are constant and correct, so even “no such table” and invalid UTF-8 (which
+    has no result code) can only come from the file.
     """
     if isinstance(error, DatabaseCorruptError | UnicodeDecodeError):
-        # The latter: SQLite's own message quoted a damaged name.
+        # UnicodeDecodeError: SQLite's own message quoted a corrupt name.
         return True
     if not isinstance(error, sqlite3.Error):
         return False
@@ -50,45 +49,45 @@ def is_damage_at_open(error: Exception) -> bool:
 
 @contextmanager
 def explained(path: Path) -> Iterator[None]:
-    """Map SQLite's errors in the block, whose statements are right for every sound file *path*."""
+    """Map SQLite errors in a block whose statements can fail only if *path* is corrupt."""
     try:
         yield
     except (sqlite3.Error, UnicodeDecodeError) as error:
         mapped = map_error(error, path)
         if is_damage_at_open(error) and not isinstance(mapped, DatabaseCorruptError):
             mapped = DatabaseCorruptError(
-                f"the database {path} is damaged",
-                why=f"SQLite says “{error}”",
+                f"the database {path} is corrupt",
+                why=f"SQLite reported “{error}”",
                 remedy="see the runbook database-corrupt",
             )
         raise mapped from error
 
 
 def check_header(path: Path) -> None:
-    """Find what SQLite is too lenient about.
+    """Check the file's header and size for corruption that SQLite itself tolerates.
 
     Raises:
-      DatabaseCorruptError: empty, cut short, not SQLite, or with a format version that would make
-        SQLite treat a writable file as read-only.
-      OSError: it cannot be read.
+      DatabaseCorruptError: The file is empty, truncated, not SQLite, or has a format version that
+        would make SQLite treat it as read-only.
+      OSError: The file is unreadable.
     """
     with open(path, "rb") as file:
         header = file.read(_HEADER_BYTES)
         size = os.fstat(file.fileno()).st_size
     if not header:
-        raise damaged(path, "it is empty")
+        raise damaged(path, "the file is empty")
     if len(header) < _HEADER_BYTES:
-        raise damaged(path, f"it is cut short to {len(header)} bytes")
+        raise damaged(path, f"the file is truncated to {len(header)} bytes")
     if not header.startswith(SQLITE_MAGIC):
-        raise damaged(path, "it is not a SQLite file")
+        raise damaged(path, "the file is not a SQLite database")
     if header[18] not in (1, 2) or header[19] not in (1, 2):
-        raise damaged(path, "its header names an unknown format")
+        raise damaged(path, "the file header has an unknown format version")
     page_size = int.from_bytes(header[16:18], "big")
     page_size = 65536 if page_size == 1 else page_size
     if page_size and size % page_size and not log_size(path):
-        # SQLite pads the last page with zeros and finds nothing wrong. With a log, a crash while
-        # the file grew explains it, and the log holds the page.
-        raise damaged(path, f"it is cut short: {size} bytes are not whole pages of {page_size}")
+        # SQLite would silently pad the last page with zeros. With a WAL this is harmless: a crash
+        # interrupted the file's growth, and the WAL holds the page.
+        raise damaged(path, f"the file is truncated: {size} bytes is not a multiple of {page_size}")
 
 
 def check_pages(
@@ -98,11 +97,11 @@ def check_pages(
     full: bool,
     progress: Callable[[str], None] | None = None,
 ) -> None:
-    """Let SQLite check every page (*full*: and every index against its table).
+    """Run SQLite's integrity check on every page and, if *full*, on every index.
 
     Raises:
-      DatabaseCorruptError: with the first findings.
-      sqlite3.Error: damage so bad that the check itself ends.
+      DatabaseCorruptError: With the first findings.
+      sqlite3.Error: The corruption aborted the check itself.
     """
     if progress is not None:
         last = time.monotonic()
@@ -130,13 +129,13 @@ def check_pages(
 
 
 def set_aside(path: Path, data: DataDirectory) -> Path:
-    """Move *path*, its log and its index into the quarantine together; the directory they are in.
+    """Move the database, its WAL and index to the quarantine; return their new directory.
 
-    Killed at any moment, :func:`finish_set_aside` completes it: the file itself is moved first, so
-    that a log which is still in place belongs to the file that is not.
+    After a crash, :func:`finish_quarantine` completes the move. The database moves first, so a WAL
+    that is still in place is known to be orphaned.
 
     Raises:
-      OSError: nothing more could be moved; nothing was overwritten.
+      OSError: A move failed; nothing was overwritten.
     """
     box = _box(path)
     box.mkdir(mode=0o700, exist_ok=True)
@@ -149,13 +148,13 @@ def set_aside(path: Path, data: DataDirectory) -> Path:
 
 
 def finish_set_aside(path: Path, data: DataDirectory) -> Path | None:
-    """Complete a :func:`set_aside` that a crash cut short; where the files lie, or None."""
+    """Complete an interrupted quarantine; return its directory, or None if there was none."""
     box = _box(path)
     if not box.is_dir():
         return None
     if (box / path.name).exists():
         if path.exists():
-            # Someone put a new file in place meanwhile: its log is not ours to take.
+            # A new database was put in place meanwhile; leave its WAL alone.
             return _quarantine(box, data)
         return set_aside(path, data)
     if not any(box.iterdir()):
@@ -165,19 +164,16 @@ def finish_set_aside(path: Path, data: DataDirectory) -> Path | None:
 
 
 def set_orphans_aside(path: Path, data: DataDirectory) -> Path | None:
-    """A log without its database would be replayed into the next file of that name."""
+    """Quarantine a WAL that has no database, so it is not replayed into a new one."""
     if path.exists() or not any(part.exists() for part in side_files(path)):
         return None
     return set_aside(path, data)
 
 
 def keep_copy(path: Path, data: DataDirectory) -> Path:
-    """Copy *path* and its side files into the quarantine; the directory they are in.
+    """Copy the database and its side files to the quarantine; return the new directory.
 
-    For a database that is usable but has lost changes: it stays, and so does what was found.
-
-    Raises:
-      OSError: no space for the copy.
+    For a database that stays in use but has lost commits. Raises OSError if there is no space.
     """
     box = path.with_name(f"{path.name}.damaged-log")
     if box.is_dir():
@@ -199,7 +195,7 @@ def _quarantine(box: Path, data: DataDirectory) -> Path:
     except OSError as error:
         if error.errno != errno.EXDEV:
             raise
-    # database.path lies on another file system: set it aside there.
+    # database.path is on another file system: keep the files there.
     target = stamped_name(box.parent, f"{box.name}.")
     rename_durably(box, target)
     return target

@@ -1,10 +1,10 @@
-"""SQLite connections, each with a thread of its own, behind one queue of calls.
+"""A pool of SQLite connections, each with its own thread, behind one queue of calls.
 
-A hop through Trio's worker threads costs some 70 µs. Here a thread takes the next call from the queue
-by itself, and the event loop is woken once for all calls that finished meanwhile.
+A hop through Trio's worker threads costs about 70 µs. Here each thread takes the next call from the
+queue itself, and the event loop is woken once for all calls that finished meanwhile.
 
-Changes that wait in a row share a transaction and its wait for the disk. As in PostgreSQL's group
-commit, no change waits for others to come.
+Consecutive queued writes share a transaction and its fsync. As in PostgreSQL's group commit, no
+write waits for others to arrive.
 """
 
 from __future__ import annotations
@@ -22,12 +22,10 @@ from novacron.database.sqlite.connection import Call, Connection, StatementInter
 from novacron.database.store import DatabaseLimitError
 
 MAX_GROUP = 64
-"""Changes in one transaction: past it the wait for the disk is a small share of each already, and the
-first one would wait long for its answer."""
+"""Larger groups barely reduce the fsync cost per write, and delay the first write."""
 
 GROUP_SECONDS = 0.05
-"""How long changes join a transaction, and how long a later one may take in it: what the ones before
-it can wait at most for others, apart from the disk."""
+"""The longest that a write waits for later writes in its group, excluding the fsync."""
 
 
 class _Worker:
@@ -43,7 +41,7 @@ class ConnectionPool:
     def __init__(self, connections: Sequence[Connection]) -> None:
         self._workers = [_Worker(connection) for connection in connections]
         self._lock = threading.Lock()
-        """Guards the next three, which the threads share with the event loop."""
+        """Guards the next three attributes, which the threads share with the event loop."""
         self._idle = list(self._workers)
         self._queue: deque[Call] = deque()
         self._done: list[Call] = []
@@ -59,11 +57,12 @@ class ConnectionPool:
         return not self._idle
 
     async def run(self, call: Call) -> None:
-        """Wait until *call* has its value or its error. On cancellation a queued call leaves the
-        queue, and a running one is interrupted and waited for.
+        """Run *call* and wait for its result or error.
+
+        On cancellation a queued call is removed, and a running one is interrupted and awaited.
 
         Raises:
-          DatabaseLimitError: the process may have no more threads.
+          DatabaseLimitError: The process has reached its thread limit.
         """
         await trio.lowlevel.checkpoint_if_cancelled()
         self._token = trio.lowlevel.current_trio_token()
@@ -97,7 +96,7 @@ class ConnectionPool:
             await self._delivered.park()
 
     def close(self) -> None:
-        """End the threads, which must be idle, and close the connections. Blocks."""
+        """Stop the threads, which must be idle, and close the connections. Blocks."""
         for worker in self._workers:
             if worker.thread is not None:
                 worker.inbox.put(None)
@@ -105,7 +104,7 @@ class ConnectionPool:
             worker.connection.close()
 
     def _start(self, worker: _Worker) -> None:
-        # A daemon: a statement that hangs in the kernel must not keep the process.
+        # A daemon thread, so that a statement stuck in the kernel cannot block exit.
         thread = threading.Thread(
             target=self._serve, args=(worker,), name="novacron sqlite", daemon=True
         )
@@ -113,9 +112,9 @@ class ConnectionPool:
             thread.start()
         except RuntimeError as error:
             raise DatabaseLimitError(
-                "no thread can be started for a database connection",
+                "cannot start a thread for a database connection",
                 why=str(error),
-                remedy="raise the limit of threads: TasksMax= of the systemd unit, or ulimit -u",
+                remedy="raise the thread limit: TasksMax= of the systemd unit, or ulimit -u",
             ) from error
         worker.thread = thread
 
@@ -144,7 +143,7 @@ class ConnectionPool:
                     self._token.run_sync_soon(self._deliver)
 
     def _perform(self, connection: Connection, first: Call) -> list[Call]:
-        """Run *first*, with the changes that wait right behind it; the calls that have an outcome."""
+        """Run *first* and the writes queued right behind it; return the finished calls."""
         calls, started = [first], time.monotonic()
         until = started + GROUP_SECONDS
         try:
@@ -165,8 +164,10 @@ class ConnectionPool:
         return bool(self._queue) and self._queue[0].joins
 
     def _gather(self, calls: list[Call], until: float) -> Iterator[Call]:
-        """Move changes from the queue to *calls*, each only at its turn: until then it can still leave.
-        Later arrivals go with the next group, so that the event loop works while the disk does."""
+        """Move queued writes to *calls* one at a time, so each can be cancelled until it runs.
+
+        Later arrivals join the next group, so that the event loop works during the fsync.
+        """
         most = min(1 + len(self._queue), MAX_GROUP)
         yield calls[0]
         while len(calls) < most and time.monotonic() < until:
@@ -177,7 +178,7 @@ class ConnectionPool:
             yield calls[-1]
 
     def _requeue(self, calls: list[Call]) -> list[Call]:
-        """The group was rolled back: queue its calls to run one by one, and return the cancelled ones."""
+        """Requeue the calls of a rolled-back group to run singly; return the cancelled ones."""
         with self._lock:
             for call in calls:
                 call.joins = False

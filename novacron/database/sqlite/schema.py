@@ -1,4 +1,4 @@
-"""Revision and owner of a SQLite file: read, check, fill and migrate. All functions block."""
+"""Reads, checks, creates and migrates a SQLite file's schema and owner. All functions block."""
 
 from __future__ import annotations
 
@@ -20,19 +20,19 @@ from novacron.units import NodeId
 
 class SchemaState(Record):
     revision: str | None
-    """None: it has no table at all."""
+    """None if the database has no tables."""
     node_id: NodeId | None
-    """None: not yet written, or older than the table that holds it."""
+    """None if the owner is not recorded yet, or the schema predates its table."""
 
 
 def read_state(raw: sqlite3.Connection, path: Path) -> SchemaState:
-    """Read and cross-check revision and owner.
+    """Read and validate the database's schema revision and owner.
 
     Raises:
-      DatabaseSchemaError: newer than this release, or another program's database.
-      DatabaseCorruptError: the two copies of the revision differ, a table is gone, or the owner's
-        seal is broken.
-      sqlite3.Error: damage that SQLite sees itself.
+      DatabaseSchemaError: The schema is newer than this release, or another program's.
+      DatabaseCorruptError: The two copies of the revision differ, a table is missing, or the
+        owner's seal does not match.
+      sqlite3.Error: SQLite itself detected corruption.
     """
     tables = {row[0] for row in raw.execute("SELECT name FROM sqlite_schema WHERE type = 'table'")}
     stamp: int = raw.execute("PRAGMA user_version").fetchone()[0]
@@ -42,25 +42,25 @@ def read_state(raw: sqlite3.Connection, path: Path) -> SchemaState:
         if stamp == 0 and "node_identity" not in tables:
             raise DatabaseSchemaError(
                 f"{path} is not a NovaCron database",
-                why="it holds other tables: " + ", ".join(sorted(map(str, tables))[:3]),
+                why="the file contains other tables: " + ", ".join(sorted(map(str, tables))[:3]),
                 remedy="set database.path to another file",
                 key="database.path",
             )
-        raise damaged(path, "the table that holds the schema's version is gone")
+        raise damaged(path, "the schema version table is missing")
     rows = raw.execute("SELECT version_num FROM alembic_version").fetchall()
     if not rows and stamp == 0 and "node_identity" not in tables:
         return SchemaState(None, None)
     revision = rows[0][0] if len(rows) == 1 else None
     if not isinstance(revision, str) or not revision.isascii() or not revision.isdigit():
-        raise damaged(path, "the schema's version is unreadable")
+        raise damaged(path, "the schema version is unreadable")
     if int(revision) != stamp:
-        raise damaged(path, f"its two copies of the schema's version differ ({revision}, {stamp})")
+        raise damaged(path, f"the two copies of the schema version differ ({revision}, {stamp})")
     known = revisions()
     if revision not in known:
         raise DatabaseSchemaError(
-            f"the database {path} is newer than this NovaCron",
-            why=f"its schema is version {revision}, this NovaCron knows up to {known[-1]}",
-            remedy="start the NovaCron that wrote it or a later one, or restore the backup from "
+            f"the database {path} is newer than this release",
+            why=f"the schema version is {revision}; this release supports up to {known[-1]}",
+            remedy="use the release that wrote the database or a later one, or restore the backup from "
             f"before the upgrade (see {path.parent / 'backups'})",
             key="database.path",
         )
@@ -76,20 +76,19 @@ def read_state(raw: sqlite3.Connection, path: Path) -> SchemaState:
 
 
 def apply_snapshot(raw: sqlite3.Connection, node_id: NodeId, created: float) -> bool:
-    """Fill the empty database open as *raw* and note its owner, in one transaction: a kill leaves
-    it empty or whole.
+    """Create the schema in an empty database and record its owner, in one transaction.
 
-    False, and nothing is changed, where the migrations have to do it: the database holds something
-    already, or the snapshot is not of the newest revision.
+    Return False, changing nothing, if migrations are needed instead: the database is not empty, or
+    the snapshot is not at the latest revision.
 
     Raises:
-      sqlite3.Error: nothing is changed.
-      OSError: the snapshot cannot be read.
+      sqlite3.Error: Nothing was changed.
+      OSError: The snapshot is unreadable.
     """
     script = schema.SQLITE_SNAPSHOT.read_text(encoding="utf-8")
     with transaction(raw):
         if raw.execute("SELECT count(*) FROM sqlite_schema").fetchone() == (0,):
-            # Not executescript: that commits before it begins.
+            # Not executescript, which commits first.
             for statement in _statements(script):
                 raw.execute(statement)
             stamped = raw.execute("SELECT version_num FROM alembic_version").fetchone()
@@ -110,23 +109,19 @@ def _statements(script: str) -> Iterator[str]:
 
 
 def check_owner(state: SchemaState, path: Path, node_id: NodeId) -> None:
-    """Refuse another node's database: two nodes with one state would both act on it.
-
-    Raises:
-      DatabaseSchemaError: it belongs to another node.
-    """
+    """Raise DatabaseSchemaError if the database belongs to another node."""
     if state.node_id is not None and state.node_id != node_id:
         raise DatabaseSchemaError(
             f"the database {path} belongs to another node",
-            why=f"it was made by node {state.node_id}, this is node {node_id}",
-            remedy="give this node its own database.path, or bring back the identity.json that "
+            why=f"the database was created by node {state.node_id}, but this is node {node_id}",
+            remedy="give this node its own database.path, or restore the identity.json that "
             "belongs to this database",
             key="database.path",
         )
 
 
 def write_owner(raw: sqlite3.Connection, node_id: NodeId, created: float) -> None:
-    """Note whose database this is, if that is not noted yet."""
+    """Record *node_id* as the database's owner, unless it already has one."""
     raw.execute(
         "INSERT INTO node_identity (slot, node_id, created, seal)"
         " VALUES (1, :node_id, :created, :seal) ON CONFLICT DO NOTHING",
@@ -135,7 +130,7 @@ def write_owner(raw: sqlite3.Connection, node_id: NodeId, created: float) -> Non
 
 
 def change_owner(path: Path, node_id: NodeId, now: float) -> None:
-    """Make the copied database at *path* *node_id*'s. Raises DatabaseError."""
+    """Make *node_id* the owner of the copied database at *path*. Raises DatabaseError."""
     with explained(path), closing(open_writer(path)) as raw:
         update = "UPDATE node_identity SET node_id = ?, created = ?, seal = ?"
         raw.execute(update, (node_id, now, seal(node_id, now)))
@@ -147,17 +142,15 @@ def _read_owner(raw: sqlite3.Connection, path: Path) -> NodeId | None:
         return None
     node_id, created, sealed = row
     if sealed != seal(node_id, created):
-        raise damaged(path, "the record of its owner does not match its seal")
+        raise damaged(path, "the owner record does not match its seal")
     return NodeId(node_id)
 
 
 def fill(path: Path, node_id: NodeId, *, scratch: bool = False) -> None:
-    """Bring the empty database at *path* to the newest schema and make it *node_id*'s.
+    """Create the latest schema in the empty database at *path*, owned by *node_id*.
 
-    *scratch*: nothing reads the file before the caller has synced it.
-
-    Raises:
-      DatabaseError: mapped from SQLite; the database is as it was.
+    With *scratch*, the caller syncs the file before anything reads it. Raises DatabaseError,
+    leaving the database unchanged.
     """
     with mapped_errors(path):
         with closing(open_scratch(path) if scratch else open_writer(path)) as raw:
@@ -170,10 +163,9 @@ def fill(path: Path, node_id: NodeId, *, scratch: bool = False) -> None:
 
 
 def upgrade(path: Path, revision: str = "head") -> None:
-    """Bring the database at *path* to *revision*, by default the newest, in one transaction.
+    """Migrate the database to *revision*, by default the latest, in one transaction.
 
-    Raises:
-      DatabaseError: mapped from SQLite; the schema is as it was.
+    Raises DatabaseError, leaving the schema unchanged.
     """
     from novacron.database.migrate import Migrator
 

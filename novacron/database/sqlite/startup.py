@@ -1,13 +1,12 @@
-"""Opens the node's SQLite file at boot: checks it, and makes or repairs it where needed.
+"""Opens the node's SQLite file at boot: checks it, and creates or repairs it if needed.
 
-One call, made in one worker thread, serves the common boot: the file is looked at, its pages are
-checked, schema and owner are compared, and the connections that did this go on to serve. What is
-wrong is decided here as well:
+A normal boot takes one call in one worker thread: it checks the header, pages, schema and owner,
+and the same connections then serve requests. Problems are handled here too:
 
-* **Damaged**: set aside whole; the newest good backup takes its place, else an empty database. The
-  boot goes on and says so loudly, because a node that does not boot cannot be asked anything.
-* **Not ours** (newer schema, another node's, another program's) **or not usable** (permission,
-  read-only, no space): refused, untouched. Here going on would do harm or could not work.
+* **Corrupt**: the file is quarantined and replaced with the newest good backup, or an empty
+  database. The boot continues with a warning, because a node that is down cannot be queried.
+* **Foreign** (newer schema, another node's, another program's) **or unusable** (permissions,
+  read-only, no space): the boot fails and the file is untouched.
 """
 
 from __future__ import annotations
@@ -57,8 +56,8 @@ from novacron.record import Record
 from novacron.units import MIB, NodeId
 
 FOREGROUND_CHECK_BYTES = 4 * MIB
-"""File and log together: up to here the check of a cached file takes under 4 ms and is made before
-the node serves; past it, in the background while it serves."""
+"""A database and WAL up to this size are checked before serving (under 4 ms if cached); larger ones
+in the background."""
 
 
 class Opening(Record):
@@ -67,9 +66,9 @@ class Opening(Record):
     reader: sqlite3.Connection
     state: SchemaState
     notices: list[str]
-    """Sentences for the operator, each about something that is lost."""
+    """Warnings for the operator about lost data."""
     unchecked: bool
-    """The file is too large for a check before serving."""
+    """Whether the integrity check was deferred because the file is large."""
     writer: sqlite3.Connection | None = None
     """None while a migration is pending."""
     file_id: tuple[int, int] | None = None
@@ -81,7 +80,7 @@ class Opening(Record):
 
 
 class Plan(Record):
-    """How to open."""
+    """The parameters of :func:`open_database`."""
 
     path: Path
     data: DataDirectory
@@ -90,15 +89,15 @@ class Plan(Record):
     """``quick``, ``full`` or ``off``, as ``database.integrity_check``."""
     busy_timeout: float
     thorough: bool = False
-    """Check now whatever the size: damage was met in this file before."""
+    """Check immediately, whatever the size, because corruption was seen before."""
     progress: Callable[[str], None] | None = None
 
 
 def open_database(plan: Plan) -> Opening:
-    """Open the database of *plan*, making or repairing it where needed. Blocks.
+    """Open the database, creating or repairing it if needed. Blocks.
 
     Raises:
-      DatabaseError: refused or not usable; says why. The file is untouched.
+      DatabaseError: The file is foreign or unusable; it is left untouched.
     """
     with file_errors(plan.path), mapped_errors(plan.path):
         return _open(plan)
@@ -111,7 +110,7 @@ def _open(plan: Plan) -> Opening:
     created = False
     for _ in range(3):
         if not path.exists():
-            # Or an empty database would replace the link to one on a disk that is not mounted.
+            # Otherwise an empty database would replace a link to an unmounted disk.
             refuse_dangling_link(path)
             _create(plan, notices)
             created = True
@@ -125,9 +124,9 @@ def _open(plan: Plan) -> Opening:
             notices.append(_replace_damaged(plan, error))
     else:
         raise DatabaseUnavailableError(
-            f"the database {path} is damaged again as soon as it is written",
+            f"the database {path} becomes corrupt as soon as it is written",
             why="three files in a row could not be read back",
-            remedy="look at the kernel's log for the disk below it",
+            remedy="check the kernel log for disk errors",
             key="database.path",
         )
     with closed_on_error(opening):
@@ -138,12 +137,12 @@ def _open(plan: Plan) -> Opening:
         if opening.state.revision != revisions()[-1]:
             return opening
         recovered = log_size(path) > 0
-        # Ready means writable, so take the lock once. That costs no wait for the disk.
+        # Prove that the database is writable by taking the lock once; this needs no fsync.
         writer = open_patiently(open_writer, path, "BEGIN IMMEDIATE; ROLLBACK", plan.busy_timeout)
         with closed_on_error(writer):
             if recovered:
-                # After a crash: start the log afresh, so that no leftover of a torn commit is
-                # ever taken for one that was lost (see wal.py).
+                # After a crash, truncate the WAL so that a torn commit is never mistaken for a lost
+                # one (see wal.py).
                 writer.execute("PRAGMA wal_checkpoint(TRUNCATE)").close()
             if opening.state.node_id is None:
                 write_owner(writer, plan.node_id, time.time())
@@ -164,21 +163,19 @@ def _inspect(plan: Plan, notices: list[str], *, skip_pages: bool) -> Opening:
         state = read_state(reader, path)
         check_owner(state, path, plan.node_id)
         if unchecked and state.revision != revisions()[-1]:
-            # A damaged file is neither worth a backup nor safe to migrate.
+            # A corrupt file must not be backed up or migrated.
             integrity.check_pages(reader, path, full=full, progress=plan.progress)
             unchecked = False
         if lost := count_lost_commits(path):
             kept = integrity.keep_copy(path, plan.data)
             notices.append(
-                f"the log of the database {path} was damaged: the last {lost} "
-                f"changes are lost, the database is as it was before them. File and log as they "
-                f"were found are kept in {kept}"
+                f"the write-ahead log of the database {path} was corrupt: the last {lost} commits are lost. A copy of the file and its log as found is in {kept}"
             )
     return Opening(reader, state, notices, unchecked)
 
 
 def _finish_earlier(plan: Plan) -> list[str]:
-    """Complete or clear away what a boot that was killed left; what to tell about it."""
+    """Finish or clean up a repair that a killed boot left; return warnings for the operator."""
     path = plan.path
     ready = replacement(path)
     rests = (
@@ -186,7 +183,7 @@ def _finish_earlier(plan: Plan) -> list[str]:
         integrity.set_orphans_aside(path, plan.data),
     )
     notices = [
-        f"parts of a damaged database were found and kept in {rest}"
+        f"files left from a corrupt database were quarantined in {rest}"
         for rest in rests
         if rest is not None
     ]
@@ -194,13 +191,11 @@ def _finish_earlier(plan: Plan) -> list[str]:
         if not name.startswith(f".{path.name}."):
             continue
         if name == ready.name and not path.exists():
-            # Prepared before the damaged file was moved away, so it is whole.
+            # It was completed before the corrupt file was moved away.
             rename_durably(ready, path)
             if _marker(path).exists():
                 notices.append(
-                    f"the database {path} was damaged; an earlier boot set it aside in "
-                    f"{plan.data.quarantine_area} and was killed before it could say so. A "
-                    "backup, or an empty database where there was none, has taken its place"
+                    f"the database {path} was corrupt; an interrupted boot quarantined it in {plan.data.quarantine_area}. It was replaced with a backup or, if there was none, an empty database"
                 )
         else:
             path.with_name(name).unlink()
@@ -208,20 +203,23 @@ def _finish_earlier(plan: Plan) -> list[str]:
 
 
 def _replace_damaged(plan: Plan, error: Exception) -> str:
-    """The replacement is whole before the damaged file moves: without space for it nothing does,
-    and a kill in between is completed by the next boot."""
+    """Quarantine a corrupt database, replace it, and return a warning for the operator.
+
+    The replacement is completed first, so a full disk changes nothing, and the next boot can finish
+    after a crash.
+    """
     path = plan.path
     if isinstance(error, DatabaseError):
         why = error.why
     elif hasattr(error, "sqlite_errorcode"):
-        why = f"SQLite says “{error}”"
+        why = f"SQLite reported “{error}”"
     else:
         # The driver's own message would quote the stored value.
-        why = "it holds text that cannot be read"
+        why = "the file contains invalid UTF-8 text"
     backup = newest_good_backup(path, plan.node_id)
     if backup is None:
         ready = _make_new(plan)
-        # Must be there for good before the damaged file goes.
+        # The replacement must be durable before the corrupt file is moved.
         fsync_directory(path.parent)
         how = "There was no good backup: the node started with an empty database"
     else:
@@ -231,7 +229,7 @@ def _replace_damaged(plan: Plan, error: Exception) -> str:
     kept = integrity.set_aside(path, plan.data)
     rename_durably(ready, path)
     return (
-        f"the database {path} was damaged ({why}); it is kept unchanged in {kept}. {how}; see the "
+        f"the database {path} was corrupt ({why}) and was quarantined in {kept}. {how}; see the "
         "runbook database-corrupt"
     )
 
@@ -240,15 +238,16 @@ def _create(plan: Plan, notices: list[str]) -> None:
     path = plan.path
     if _marker(path).exists():
         notices.append(
-            f"the database {path} was there at an earlier boot and is gone; the node started "
-            f"with an empty one (backups: {backup_directory(path)})"
+            f"the database {path} existed at an earlier boot but is missing; the node started with an empty one (backups: {backup_directory(path)})"
         )
     rename_durably(_make_new(plan), path)
 
 
 def _make_new(plan: Plan) -> Path:
-    """Make an empty database under another name: whatever lies under its own name was whole once,
-    and a kill at the first boot leaves no half of one. The caller syncs the directory."""
+    """Create an empty database under the replacement name, and return that path.
+
+    A crash thus never leaves a partial file under the real name. The caller syncs the directory.
+    """
     path = plan.path
     with temporary_database(path.with_name(f".{path.name}.new")) as temporary:
         try:
@@ -261,13 +260,13 @@ def _make_new(plan: Plan) -> Path:
 
 
 def _marker(path: Path) -> Path:
-    """An empty file that says a database was here, so that its loss is noticed."""
+    """Return the path of the marker that shows a database existed, so its loss is noticed."""
     return path.with_name(f"{path.name}.created")
 
 
 @contextmanager
 def file_errors(path: Path) -> Iterator[None]:
-    """Map an OSError in the block, which handles the files of the database at *path*."""
+    """Convert an OSError on the files of the database *path* to a DatabaseError."""
     try:
         yield
     except OSError as error:
@@ -293,11 +292,11 @@ def file_errors(path: Path) -> Iterator[None]:
 
 
 def _check_access(path: Path) -> None:
-    """Say plainly what SQLite would report as “unable to open” or, worse, at the first change."""
+    """Check file permissions early, since SQLite reports them vaguely or at the first write."""
     if path.is_dir():
         raise DatabaseUnavailableError(
             f"the database {path} cannot be opened",
-            why="it is a directory",
+            why="the path is a directory",
             remedy="set database.path to a file",
             key="database.path",
         )
@@ -311,9 +310,9 @@ def _check_access(path: Path) -> None:
             f"the database {path} cannot be opened for writing",
             why=f"permission denied: {place} has mode {status.st_mode & 0o7777:04o} and belongs to "
             f"{_name(status.st_uid)}; this process runs as {_user()}",
-            remedy=f"“chown {_user()} {path}*”, or set database.path"
+            remedy=f"run “chown {_user()} {path}*”, or set database.path"
             if place is path
-            # Others may use the directory, and it may be /.
+            # Do not suggest chown: the directory may be shared, or even /.
             else f"set database.path to a file in a directory that belongs to {_user()}",
             key="database.path",
         )
@@ -321,9 +320,9 @@ def _check_access(path: Path) -> None:
 
 def _full(path: Path) -> DatabaseFullError:
     return DatabaseFullError(
-        f"the database {path} cannot be made or repaired",
-        why="no space is left on its file system, or a quota is used up",
-        remedy=f"free some space on the file system of {path.parent}, or set database.path to "
+        f"the database {path} cannot be created or repaired",
+        why="no space left on the file system, or quota exceeded",
+        remedy=f"free up space on the file system of {path.parent}, or set database.path to "
         "another one",
         key="database.path",
     )
@@ -332,8 +331,8 @@ def _full(path: Path) -> DatabaseFullError:
 def _read_only(path: Path) -> DatabaseUnavailableError:
     return DatabaseUnavailableError(
         f"the database {path} cannot be written",
-        why="its file system is mounted read-only",
-        remedy="remount it writable, or set database.path",
+        why="the file system is mounted read-only",
+        remedy="remount the file system read-write, or set database.path",
         key="database.path",
     )
 
