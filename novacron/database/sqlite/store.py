@@ -1,4 +1,4 @@
-"""The store on SQLite: one writer connection, a few readers, each with a thread of its own."""
+"""The SQLite store: one writer connection and several readers, each with its own thread."""
 
 from __future__ import annotations
 
@@ -56,13 +56,13 @@ class SqliteStore:
         self._tally = Tally()
 
     def adopt(self, *, writer: sqlite3.Connection, reader: sqlite3.Connection) -> None:
-        """Take over connections that the boot's check opened, so that none is opened twice."""
+        """Take over the connections that the boot check opened, to avoid reopening them."""
         self._writer.adopt(writer)
         self._readers[-1].adopt(reader)
 
     @property
     def damaged(self) -> bool:
-        """Whether SQLite has met damaged bytes since the store was opened."""
+        """Whether SQLite has reported corruption since the store was opened."""
         return self._writer.damaged or any(reader.damaged for reader in self._readers)
 
     async def fetch_all(
@@ -118,8 +118,8 @@ class SqliteStore:
                 return
             for connection in (self._writer, *self._readers):
                 connection.interrupt()
-            # A thread that hangs in the kernel even now keeps its connection: the process is
-            # about to end, and the log is replayed at the next boot.
+            # A thread still stuck in the kernel keeps its connection: the process is about to exit,
+            # and the WAL is replayed at the next boot.
             await self._close_when_idle()
 
     async def _close_when_idle(self) -> bool:
@@ -129,7 +129,7 @@ class SqliteStore:
         if scope.cancelled_caught:
             return False
         async with self._closing:
-            # The writer last: the last connection folds the log into the file, and readers cannot.
+            # Close the writer last: the last connection checkpoints the WAL, which readers cannot.
             await trio.to_thread.run_sync(self._reading.close)
             await trio.to_thread.run_sync(self._writing.close)
         return True
@@ -160,19 +160,19 @@ class SqliteStore:
             self._tally.failed(error)
             raise
         finally:
-            # Breaks the cycle through the traceback: parameters can be large, and would stay until
-            # the garbage collector comes by.
+            # Break the reference cycle through the traceback, which would keep large parameters
+            # alive until the next garbage collection.
             call.error = None
         self._tally.done("write" if pool is self._writing else "read", call.seconds)
         value: T = call.value
         return value
 
     async def _queue(self, pool: ConnectionPool, call: Call) -> None:
-        """Run *call* on a busy pool. Only the queue needs a timer: a thread keeps deadlines itself."""
+        """Run *call* on a busy pool, timing out its wait in the queue."""
         key = "database.query_timeout" if pool is self._writing else "database.readers"
         waiting = self._waiting
         if waiting >= MAX_WAITING:
-            raise busy_error(f"{MAX_WAITING} calls wait for a connection already", key)
+            raise busy_error(f"{MAX_WAITING} calls are already waiting for a connection", key)
         WAITING.set(waiting + 1)
         try:
             with trio.move_on_after(call.within):
@@ -186,6 +186,5 @@ class SqliteStore:
 
 
 def is_change(sql: str) -> bool:
-    """Whether *sql* changes rows and does nothing else, so that others may share its transaction: no
-    PRAGMA or VACUUM, which work outside of one only, and nothing that ends it."""
+    """Return whether *sql* is an INSERT, UPDATE or DELETE, which may share a transaction."""
     return sql.lstrip()[:6].upper() in {"INSERT", "UPDATE", "DELETE"}

@@ -1,10 +1,9 @@
-"""Counts the commits that SQLite silently drops from a damaged write-ahead log.
+"""Counts the commits that SQLite silently drops from a corrupt write-ahead log.
 
-Recovery reads the log up to the first frame whose checksum is wrong and silently ignores the rest.
-After a crash that is right: the rest is the torn tail of one commit. But a bit that rotted in the
-middle of the log also ends it there, and then *whole commits* follow. Since every commit is synced
-before the next begins, two commit frames of the same generation behind the point where SQLite
-stopped mean damage and never a torn tail.
+Recovery reads the log up to the first frame with a bad checksum and ignores the rest. After a crash
+that is correct: the rest is one torn commit. But bit rot in the middle of the log also stops
+recovery, and then *whole commits* follow. Every commit is synced before the next begins, so two
+commit frames of the same generation after that point always mean corruption.
 
 Formats: https://sqlite.org/fileformat2.html#the_write_ahead_log and
 https://sqlite.org/walformat.html (the index in the ``-shm`` file, of which ``mxFrame`` is read).
@@ -22,9 +21,9 @@ _MXFRAME_OFFSET = 16
 
 
 def count_lost_commits(database: Path) -> int:
-    """Compare the log of *database* with what SQLite recovered from it; 0 if they agree.
+    """Return the number of commits in the WAL that SQLite's recovery dropped.
 
-    Call while a connection is open that has read something, so that the index is built. Blocks.
+    Call it while a connection that has read something is open, so that the index exists. Blocks.
     """
     try:
         log = open(f"{database}-wal", "rb")  # noqa: SIM115
@@ -53,11 +52,11 @@ def count_lost_commits(database: Path) -> int:
                 commits[generation] = commits.get(generation, 0) + 1
             position += step
     if intact:
-        # Frames of an older generation are leftovers of a log that was folded in and restarted.
+        # Frames of an older generation remain from a log that was checkpointed and restarted.
         lost = commits.get((salt1, salt2), 0)
         return lost if lost >= 2 else 0
-    # Without a header nothing was recovered; a torn header can only be followed by old frames
-    # that were folded in before, which cannot be told apart, so this errs towards reporting.
+    # Without a valid header nothing was recovered. A torn header is followed only by frames already
+    # checkpointed, but these are indistinguishable, so err towards reporting.
     return max(commits.values(), default=0)
 
 
