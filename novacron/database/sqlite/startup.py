@@ -56,8 +56,7 @@ from novacron.record import Record
 from novacron.units import MIB, NodeId
 
 FOREGROUND_CHECK_BYTES = 4 * MIB
-"""A database and WAL up to this size are checked before serving (under 4 ms if cached); larger ones
-in the background."""
+"""Larger databases (with their WAL) are checked in the background; this size takes 4 ms."""
 
 
 class Opening(Record):
