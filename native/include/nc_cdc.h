@@ -1,16 +1,14 @@
-/* Content-defined chunking: where a block ends is said by the bytes before that place, so that what
- * is inserted or removed in a file moves the ends near it and leaves all others.
+/* Content-defined chunking: a block boundary depends on the bytes just before it, so an insertion
+ * or deletion in a file moves only nearby boundaries.
  *
- * FastCDC (Xia et al., USENIX ATC 2016): a gear hash, shifted by one bit a byte, of which a block
- * ends where the highest bits are zero; two more bits than the average asks for before the average
- * is reached, and two fewer behind it ("normalized chunking", level 2); no block ends before the
- * minimum, and each does at the maximum.
+ * FastCDC (Xia et al., USENIX ATC 2016): a gear hash, shifted one bit per byte; a block ends where
+ * its top bits are zero. The mask has two extra bits below the average size and two fewer above it
+ * ("normalized chunking", level 2). Sizes are clamped to the minimum and maximum.
  *
- * Differently from the paper, the hash begins 64 bytes before the minimum, not at it: as each bit
- * is shifted out after 64 bytes, an end then depends on nothing but the 64 bytes before it. The
- * table is entry i = output i of SplitMix64 (Steele, Lea, Flood, OOPSLA 2014) begun with 0. All of
- * this, and the three sizes, decides which blocks two nodes have in common: it changes with a
- * version. */
+ * Unlike in the paper, hashing starts 64 bytes before the minimum, so a boundary depends only on
+ * the 64 bytes before it. Table entry i is output i of SplitMix64 (Steele, Lea, Flood, OOPSLA 2014)
+ * with seed 0. These choices and the three sizes determine which blocks two nodes share: changing
+ * them requires a new version. */
 #ifndef NC_CDC_H
 #define NC_CDC_H
 
@@ -28,11 +26,11 @@ struct nc_cdc {
 
 /* INVALID unless 64 <= minimum <= average <= maximum, 256 <= average and maximum <= 2^30. */
 int nc_cdc_check(const struct nc_cdc *cdc, struct nc_err *err);
-/* The length of the block at the start of `data`, up to maximum; 0: more data is needed to say it.
- * `last`: there is none, so that all of it is a block where no end is found. `cdc` was checked. */
+/* Return the length of the first block of `data`, or 0 if more data is needed. With `last`, no more
+ * data follows, so the remainder is a block. `cdc` must have passed nc_cdc_check. */
 size_t nc_cdc_cut(const struct nc_cdc *cdc, const uint8_t *data, size_t size, bool last);
-/* The same again and again: where the first blocks of `data` end, up to `capacity` of them. Returns
- * how many; what is behind the last end is not looked at enough, or too little to say. */
+/* Find the end offsets of up to `capacity` blocks and return their number. Data after the last
+ * offset is either unscanned or too short to form a block. */
 size_t nc_cdc_ends(const struct nc_cdc *cdc, const uint8_t *data, size_t size, bool last,
                    size_t *ret_ends, size_t capacity);
 

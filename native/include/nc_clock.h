@@ -1,4 +1,4 @@
-/* What the kernel knows about the quality of its clock. */
+/* The kernel's clock synchronisation status. */
 #ifndef NC_CLOCK_H
 #define NC_CLOCK_H
 
@@ -9,18 +9,18 @@ struct nc_err;
 struct nc_clock {
     int synchronised;     /* a time service disciplines the clock */
     int status;           /* STA_* bits */
-    int64_t offset_ns;    /* what is still to be corrected */
+    int64_t offset_ns;    /* remaining correction */
     int64_t estimated_us; /* estimated error */
     int64_t maximum_us;   /* error bound; grows without synchronisation, 16 s means unknown */
-    int tai_offset;       /* seconds; 0 where nobody told the kernel */
+    int tai_offset;       /* seconds; 0 if never set */
 };
 
-/* The kernel lets the error's bound grow up to here, and starts here after a boot. */
+/* The kernel's error bound starts at this value after boot and never exceeds it. */
 #define NC_CLOCK_UNKNOWN_US 16000000
 
 int nc_clock_is_synchronised(int64_t maximum_us);
 
-/* Reads, never changes, the clock discipline (adjtimex(2) with no mode bits). */
+/* Read the clock discipline without changing it (adjtimex(2) with no mode bits). */
 int nc_clock_read(struct nc_clock *ret_clock, struct nc_err *err);
 
 #endif

@@ -1,11 +1,11 @@
-/* Copies to memory that nobody reads soon, such as a machine's. */
+/* Non-temporal copies to memory that will not be read soon, such as guest RAM. */
 #ifndef NC_COPY_H
 #define NC_COPY_H
 
 #include <stddef.h>
 
-/* As memcpy. Large pieces go past the caches, where the CPU can: what is written there else has to
- * be read first, and takes the place of what is needed again. */
+/* Copy like memcpy, bypassing the CPU caches for large sizes where supported. A normal write would
+ * read the destination first and evict useful data. */
 void nc_copy_away(void *out, const void *data, size_t size);
 
 #endif

@@ -1,19 +1,16 @@
-/* The difference of a block from an earlier one: XOR, with the runs of zeros counted.
+/* Delta encoding of a block against an earlier version: XOR with run-length encoded zeros.
  *
  * Format: records until `size` bytes are described, each
  *
  *     varint zeros | varint count | count bytes of content XOR base
  *
- * The last record ends after `zeros` where these reach the end. A varint is LEB128: seven bits a
- * byte, lowest first, the top bit set on all but the last byte, and never longer than needed.
- * `zeros` is 0 in the first record alone, `count` never: so one sequence of bytes is one
- * difference, and what follows the last record, or leads past the end, is refused.
+ * The last record ends after `zeros` if they reach the end. A varint is minimal-length LEB128.
+ * `zeros` may be 0 only in the first record and `count` never, so the encoding is unambiguous.
+ * Trailing bytes and records that overrun the block are rejected.
  *
- * The encoder looks at words of 8 bytes, from the start of the block: only a word that is equal
- * ends a run of literals (a record costs two bytes, and time), and the equal bytes at both ends of
- * a run are left away. A decoder takes any runs. No magic, no size, no checksum: the frame around
- * it has them.
- */
+ * The encoder compares 8-byte words from the start of the block: only an equal word ends a run of
+ * literals (a record costs two bytes, and time), and equal bytes at both ends of a run are trimmed.
+ * The decoder accepts any runs. Magic, size and checksum are in the enclosing frame. */
 #ifndef NC_DELTA_H
 #define NC_DELTA_H
 
@@ -22,19 +19,19 @@
 
 #include "nc_err.h"
 
-/* What a difference is at most longer than what it describes. */
+/* Maximum bytes by which a delta exceeds the size of its block. */
 #define NC_DELTA_SPARE 16
 
-/* The size of the difference; 0 where it does not fit in `capacity`, and never else for size > 0.
- * ret_delta overlaps neither of the others. */
+/* Encode `content` against `base` and return the delta's size; for size > 0, 0 means that it does
+ * not fit in `capacity`. ret_delta must not overlap the inputs. */
 size_t nc_delta_encode(const uint8_t *content, const uint8_t *base, size_t size, uint8_t *ret_delta,
                        size_t capacity);
-/* Exactly `size` bytes, or INTEGRITY and nothing of ret_content was written. `base` may be
- * ret_content: then only what differs is touched. Else they do not overlap. */
+/* Apply a delta to produce exactly `size` bytes, or fail with INTEGRITY and write nothing. `base`
+ * may equal ret_content (only changed bytes are written), but must not overlap it otherwise. */
 int nc_delta_decode(const uint8_t *delta, size_t delta_size, const uint8_t *base,
                     uint8_t *ret_content, size_t size, struct nc_err *err);
 
-/* The portable kernel, for tests to hold the other against. */
+/* Encode with the portable kernel, the reference for tests. */
 size_t nc_delta_encode_portable(const uint8_t *content, const uint8_t *base, size_t size,
                                 uint8_t *ret_delta, size_t capacity);
 

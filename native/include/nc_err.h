@@ -1,4 +1,4 @@
-/* Error codes of the extension: one table, from which the enum, the names and the texts come. */
+/* The extension's error codes: one table generates the enum, the names and the messages. */
 #ifndef NC_ERR_H
 #define NC_ERR_H
 
@@ -6,16 +6,16 @@
 #define NC_ERR_TABLE(X)                                                                            \
     X(OK, "success")                                                                               \
     X(MEMORY, "out of memory")                                                                     \
-    X(UNAVAILABLE, "not available on this machine")                                                \
+    X(UNAVAILABLE, "not available on this host")                                                \
     X(DENIED, "not permitted")                                                                     \
     X(INVALID, "invalid argument")                                                                 \
     X(NOT_FOUND, "not found")                                                                      \
-    X(LIMIT, "larger than the buffer")                                                             \
+    X(LIMIT, "buffer too small")                                                             \
     X(SYSTEM, "system call failed")                                                                \
-    X(PROTOCOL, "the peer broke the protocol")                                                     \
-    X(INTEGRITY, "a tag or checksum does not hold")                                                \
+    X(PROTOCOL, "protocol violation by the peer")                                                     \
+    X(INTEGRITY, "tag or checksum mismatch")                                                \
     X(CLOSED, "closed")                                                                            \
-    X(TIMEOUT, "no answer in time")
+    X(TIMEOUT, "timed out")
 
 #ifndef NC_HIDE_FROM_PYTHON /* build_ffi.py skips such blocks, which cffi cannot parse */
 enum nc_err_code {
@@ -35,18 +35,18 @@ struct nc_err {
     char reason[NC_ERR_REASON_BYTES];
 };
 
-/* Changes whenever a prototype or struct does; the Python side refuses another build's number. */
+/* Bump whenever a prototype or struct changes; Python rejects a mismatching build. */
 #define NC_ABI 5
 
 int nc_abi(void);
 int nc_err_count(void);
-/* "OK", "MEMORY", ...; "UNKNOWN" for a number outside of the table. Never NULL. */
+/* Return "OK", "MEMORY", ..., or "UNKNOWN" for a code outside the table. Never NULL. */
 const char *nc_err_name(int code);
 const char *nc_err_text(int code);
 
 #ifndef NC_HIDE_FROM_PYTHON
-/* Fills *err (which may be NULL) and returns code, so that a caller can write
- * `return nc_err_set(err, ...)`. Too long a reason is cut, never refused. */
+/* Fill *err (which may be NULL) and return code, for `return nc_err_set(err, ...)`. A long reason
+ * is truncated. */
 int nc_err_set(struct nc_err *err, enum nc_err_code code, int os_errno, const char *format, ...)
     __attribute__((format(printf, 4, 5)));
 #endif

@@ -1,15 +1,14 @@
-/* HDE, hybrid data encoding: which codec a chunk gets. Pure: no clock, no allocation, no codec is
- * called here; who uses it says what things took, and is told what to do next.
+/* HDE (hybrid data encoding) selects a codec for each chunk. Pure: no clock, allocation or codec
+ * calls; the caller reports timings and receives decisions.
  *
- * The rate at which content gets over is bounded twice: by the threads that encode, and by the
- * link, which takes fewer bytes the better they are encoded. For each rung c of a ladder of codecs
+ * Throughput is limited by the encoder threads and by the link, which carries fewer bytes at a
+ * higher compression ratio. For each rung c of a ladder of codecs
  *
  *     goodput(c) = min(cores / (encode_ns(c) + content_ns + wire_ns / ratio(c)), link * ratio(c))
  *
- * is predicted from what was measured, and the largest wins. Speed and ratio are kept for each
- * class of content, told apart by how well a small sample of a chunk is compressed: so that a
- * change of content is met with what is known of such content, and not with what was good for the
- * last one. */
+ * is predicted from measurements, and the largest wins. Speed and ratio are tracked per content
+ * class, determined by how well a small sample of the chunk compresses, so that a change of content
+ * immediately uses the estimates for that kind of content. */
 #ifndef NC_HDE_H
 #define NC_HDE_H
 
@@ -17,7 +16,7 @@
 #include <stddef.h>
 #include <stdint.h>
 
-/* The ladder. The order is that of cost. */
+/* The codec ladder, in order of CPU cost. */
 enum nc_hde_rung {
     NC_HDE_RAW,
     NC_HDE_LZ4,
@@ -29,32 +28,32 @@ enum nc_hde_rung {
     NC_HDE_RUNGS
 };
 
-/* enum nc_codec_id, and the level it is called with. */
+/* Return a rung's enum nc_codec_id and compression level. */
 int nc_hde_codec(int rung);
 int nc_hde_level(int rung);
 
 #define NC_HDE_CLASSES 8
 
-/* Why the rung of a class is another one than before. */
+/* Why the rung of a class changed. */
 enum nc_hde_why {
-    NC_HDE_WHY_START,   /* nothing is known yet */
-    NC_HDE_WHY_LINK,    /* the link is what bounds: fewer bytes are faster */
-    NC_HDE_WHY_ENCODER, /* the queue of the link ran dry: less work is faster */
-    NC_HDE_WHY_CONTENT, /* other content */
-    NC_HDE_WHY_CPU,     /* the CPU that may be used for encoding is used up */
+    NC_HDE_WHY_START,   /* no measurements yet */
+    NC_HDE_WHY_LINK,    /* link-bound: compress more */
+    NC_HDE_WHY_ENCODER, /* encoder-bound (the link's queue ran dry): compress less */
+    NC_HDE_WHY_CONTENT, /* the content changed */
+    NC_HDE_WHY_CPU,     /* the CPU budget for encoding is exhausted */
     NC_HDE_WHY_MAX
 };
 
 struct nc_hde_known {
-    double encode_ns; /* a byte of content, of CPU time */
-    double ratio;     /* content for each byte on the wire */
-    double weight;    /* bytes that both are the mean of, the later ones counting more */
-    uint32_t count;   /* chunks it was measured on; 0: a guess */
-    uint32_t age;     /* chunks of this class since */
-    bool trying;      /* a chunk is encoded with it for the first time */
+    double encode_ns; /* CPU time per content byte */
+    double ratio;     /* content bytes per wire byte */
+    double weight;    /* bytes behind both moving averages */
+    uint32_t count;   /* chunks measured; 0: initial estimate */
+    uint32_t age;     /* chunks of this class since the last measurement */
+    bool trying;      /* the first trial chunk is being encoded */
 };
 
-/* What bytes cost, the later ones counting more. */
+/* Exponentially weighted cost per byte. */
 struct nc_hde_cost {
     double bytes;
     double ns;
@@ -63,19 +62,19 @@ struct nc_hde_cost {
 struct nc_hde_chooser {
     uint32_t allowed; /* bit per rung; RAW always */
     double cores;     /* threads that encode for the link now */
-    double link;      /* bytes on the wire a nanosecond; what is believed */
+    double link;      /* estimated wire bytes per nanosecond */
     bool link_known;
-    bool glimpsed;      /* it is more than a guess, though not known: nc_hde_glimpse */
+    bool glimpsed;      /* `link` is a provisional estimate from nc_hde_glimpse */
     bool encoder_bound; /* in the last window */
-    bool raised;        /* the link is believed faster than it was seen to be */
+    bool raised;        /* `link` was raised above the measured rate as a probe */
     double raised_to;
-    uint64_t hold_ns; /* how long the last belief that was wrong keeps from another one */
+    uint64_t hold_ns; /* back-off after a failed probe */
     uint64_t hold_until_ns;
-    struct nc_hde_cost content; /* of a byte of content: reading, checksum */
-    struct nc_hde_cost wire;    /* of a byte on the wire: sealing, sending */
-    struct nc_hde_cost crowd;   /* of a nanosecond of CPU time: other work wants the CPUs too */
-    double machine;             /* what encoding takes here, as a multiple of the guess */
-    double truth[NC_HDE_RUNGS]; /* goodput seen, as a share of the goodput predicted */
+    struct nc_hde_cost content; /* per content byte: reading, checksum */
+    struct nc_hde_cost wire;    /* per wire byte: sealing, sending */
+    struct nc_hde_cost crowd;   /* wall time per CPU time: contention */
+    double machine;             /* this host's encoding time relative to the defaults */
+    double truth[NC_HDE_RUNGS]; /* observed goodput / predicted goodput */
     double window_bytes[NC_HDE_RUNGS];
     double window_predicted_ns;
     uint32_t windows;
@@ -84,47 +83,45 @@ struct nc_hde_chooser {
     uint32_t explored[NC_HDE_CLASSES]; /* chunks since another rung was tried */
 };
 
-/* link: bytes a second that the path is expected to take; 0: not known. */
+/* Initialise a chooser. link: expected bytes per second; 0 if unknown. */
 void nc_hde_open(struct nc_hde_chooser *chooser, uint32_t allowed, double link);
-/* The rungs of the codecs in `codecs` (bit per nc_codec_id) with zstd levels of those limits. */
+/* Return the rung mask for `codecs` (bit per nc_codec_id) within the given zstd levels. */
 uint32_t nc_hde_ladder(unsigned codecs, int level_min, int level_max);
-/* The class of content whose sample of `size` bytes was encoded into `coded` (0: not smaller). */
+/* Classify content whose `size`-byte sample compressed to `coded` bytes (0: incompressible). */
 int nc_hde_class(size_t size, size_t coded);
-/* The rung for the next chunk of `size` bytes; `ret_why` is told where it is another one than the
- * last chunk of that class had. */
+/* Choose the rung for the next chunk of `size` bytes; sets `ret_why` if the class's rung
+ * changed. */
 int nc_hde_decide(struct nc_hde_chooser *chooser, int content_class, size_t size,
                   enum nc_hde_why *ret_why);
-/* Predicted goodput, in bytes of content a nanosecond. */
+/* Return the predicted goodput in content bytes per nanosecond. */
 double nc_hde_goodput(const struct nc_hde_chooser *chooser, int content_class, int rung);
-/* What a chunk turned out to be: `size` bytes became `wire`, in `encode_ns` of CPU time (0 for
- * RAW), which took `took_ns`. */
+/* Record that `size` bytes compressed to `wire` in `encode_ns` of CPU time (0 for RAW) and
+ * `took_ns` of wall time. */
 void nc_hde_learn(struct nc_hde_chooser *chooser, int content_class, int rung, size_t size,
                   size_t wire, double encode_ns, double took_ns);
-/* What everything but the encoding of a chunk took. */
+/* Record a chunk's costs other than encoding. */
 void nc_hde_learn_rest(struct nc_hde_chooser *chooser, size_t size, double content_ns, size_t wire,
                        double wire_ns);
 
-/* What the kernel saw of a link that no window has measured yet: `wire` bytes were delivered in the
- * `busy_ns` in which something was on its way. A short transfer is over before its first window. */
+/* Estimate the link rate from kernel counters: `wire` bytes delivered in `busy_ns` with data in
+ * flight. For short transfers, which end before their first measurement window. */
 void nc_hde_glimpse(struct nc_hde_chooser *chooser, double wire, double busy_ns);
 
 struct nc_hde_window {
     double ns;
-    double wire;    /* bytes acknowledged in it, as they were on the wire */
-    double content; /* the same, before they were encoded */
+    double wire;    /* wire bytes acknowledged */
+    double content; /* the same, before encoding */
     double cores;   /* threads that serve the link */
-    double idle;    /* share of their time in which they waited, 0 to 1 */
-    double burst;   /* bytes a nanosecond: the fastest that the kernel saw a stream deliver; 0: not
-                       asked */
-    bool held;      /* something else than link and encoder was in the way: no source, no window */
+    double idle;    /* fraction of their time spent waiting, 0 to 1 */
+    double burst;   /* peak delivery rate of a stream in bytes per nanosecond; 0: unknown */
+    bool held;      /* limited by the source or flow control, not by link or encoder */
     uint64_t now_ns;
 };
-/* How long the next window is to be: short ones at first, so that what begins with a guess does not
- * go on with it for long. */
+/* Return the next measurement window's length; early ones are short to correct estimates fast. */
 uint64_t nc_hde_window_ns(const struct nc_hde_chooser *chooser);
 void nc_hde_observe(struct nc_hde_chooser *chooser, const struct nc_hde_window *window);
 
-/* Threads that waited less than this share of the time were what bounded. */
+/* The encoder threads are the bottleneck if their idle fraction is below this. */
 #define NC_HDE_BUSY_IDLE 0.15
 
 #endif

@@ -1,4 +1,4 @@
-/* RDMA devices through libibverbs, which is loaded at run time and need not be there. */
+/* RDMA device discovery through libibverbs, which is optional and loaded at run time. */
 #ifndef NC_VERBS_H
 #define NC_VERBS_H
 
@@ -24,24 +24,23 @@ struct nc_verbs_port {
     int state;          /* enum ibv_port_state: 4 is active */
     int link_layer;     /* 1 InfiniBand, 2 Ethernet (RoCE) */
     int active_mtu;     /* bytes */
-    uint64_t speed_bps; /* 0 where the width or speed code is not known to us */
+    uint64_t speed_bps; /* bits per second; 0 for an unknown width or speed code */
 };
 
-/* Loads `soname` (NULL: libibverbs.so.1) and takes the device list. UNAVAILABLE where there is no
- * library, no RDMA in the kernel or no device; DENIED where this process may not look. */
+/* Load `soname` (NULL: libibverbs.so.1) and list the devices. UNAVAILABLE without the library,
+ * kernel support or a device; DENIED without permission. */
 int nc_verbs_open(const char *soname, struct nc_verbs **ret_verbs, struct nc_err *err);
-/* Takes NULL. */
+/* Accepts NULL. */
 void nc_verbs_close(struct nc_verbs *verbs);
 
 size_t nc_verbs_count(const struct nc_verbs *verbs);
 int nc_verbs_device(const struct nc_verbs *verbs, size_t index, struct nc_verbs_device *ret_device,
                     struct nc_err *err);
-/* Opens the device for the time of the call. At most `capacity` ports are written; *ret_count is
- * how many the device has. */
+/* Query up to `capacity` ports, opening the device briefly. *ret_count is the total number. */
 int nc_verbs_ports(const struct nc_verbs *verbs, size_t index, struct nc_verbs_port *ret_ports,
                    size_t capacity, size_t *ret_count, struct nc_err *err);
 
-/* Bits a second of a link, by the codes of the InfiniBand specification; 0 if not known. */
+/* Convert InfiniBand width and speed codes to bits per second; 0 if unknown. */
 uint64_t nc_verbs_speed_bps(int width_code, int speed_code);
 
 #endif

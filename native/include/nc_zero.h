@@ -1,4 +1,4 @@
-/* Whether a block is all zeros: what is sent as a hole instead of as bytes. */
+/* Detection of all-zero blocks, which are sent as holes. */
 #ifndef NC_ZERO_H
 #define NC_ZERO_H
 
@@ -6,10 +6,10 @@
 #include <stddef.h>
 #include <stdint.h>
 
-/* Stops within 256 bytes of the first that is not; any alignment, any size (0: true). */
+/* Return whether all bytes are zero (true for size 0); stops within 256 bytes of a non-zero. */
 bool nc_is_zero(const uint8_t *data, size_t size);
 
-/* The portable kernel, for tests to hold the other against. */
+/* Check with the portable kernel, the reference for tests. */
 bool nc_is_zero_portable(const uint8_t *data, size_t size);
 
 #endif

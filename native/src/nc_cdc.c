@@ -2,17 +2,17 @@
 
 #include <pthread.h>
 
-/* Bytes after which nothing of a byte is left in the hash. */
-#define WINDOW 64
-#define MIN_AVERAGE 256
-#define MAX_MAXIMUM (1u << 30)
-/* By how many bits the two halves differ from the average: the paper's NC2. */
-#define NORMALIZATION 2
+/* A byte is shifted out of the hash after this many more. */
+#define WINDOW_BYTES 64
+#define MIN_AVERAGE_BYTES 256
+#define MAX_BLOCK_BYTES (1u << 30)
+/* Mask bits added below and removed above the average size: the paper's NC2. */
+#define NORM_BITS 2
 
 static uint64_t gear[256];
-static pthread_once_t prepared = PTHREAD_ONCE_INIT;
+static pthread_once_t init_once = PTHREAD_ONCE_INIT;
 
-static void prepare(void)
+static void init_gear_table(void)
 {
     uint64_t state = 0;
 
@@ -27,21 +27,21 @@ static void prepare(void)
 
 int nc_cdc_check(const struct nc_cdc *cdc, struct nc_err *err)
 {
-    if (cdc->minimum < WINDOW || cdc->average < MIN_AVERAGE || cdc->minimum > cdc->average ||
-        cdc->average > cdc->maximum || cdc->maximum > MAX_MAXIMUM)
+    if (cdc->minimum < WINDOW_BYTES || cdc->average < MIN_AVERAGE_BYTES || cdc->minimum > cdc->average ||
+        cdc->average > cdc->maximum || cdc->maximum > MAX_BLOCK_BYTES)
         return nc_err_set(err, NC_ERR_INVALID, 0,
-                          "blocks of %u to %u bytes, %u on average: what is possible is 64 <= "
-                          "minimum <= average <= maximum <= 2^30, and an average from 256",
+                          "invalid block sizes (minimum %u, maximum %u, average %u): need 64 <= "
+                          "minimum <= average <= maximum <= 2^30 and average >= 256",
                           cdc->minimum, cdc->maximum, cdc->average);
     return NC_ERR_OK;
 }
 
-/* The first end behind `at` and up to `to`, or 0. *hash goes over the WINDOW bytes before it. */
-static size_t find(const uint8_t *data, size_t at, size_t to, uint64_t limit, uint64_t *hash)
+/* Return the first block boundary in (at, to], or 0. *hash is the rolling hash at `at`. */
+static size_t find_boundary(const uint8_t *data, size_t at, size_t to, uint64_t limit, uint64_t *hash)
 {
     uint64_t value = *hash;
 
-    /* That the n highest bits are zero is that it is below 2^(64-n). */
+    /* The top n bits are zero iff the value is below 2^(64-n). */
     for (; to - at >= 4; at += 4) {
         uint64_t first = (value << 1) + gear[data[at]];
         uint64_t second = (first << 1) + gear[data[at + 1]];
@@ -74,13 +74,13 @@ size_t nc_cdc_cut(const struct nc_cdc *cdc, const uint8_t *data, size_t size, bo
     uint64_t hash = 0;
     size_t cut;
 
-    (void)pthread_once(&prepared, prepare);
+    (void)pthread_once(&init_once, init_gear_table);
     if (end > cdc->minimum) {
-        for (size_t at = cdc->minimum - WINDOW; at < cdc->minimum; at++)
+        for (size_t at = cdc->minimum - WINDOW_BYTES; at < cdc->minimum; at++)
             hash = (hash << 1) + gear[data[at]];
-        cut = find(data, cdc->minimum, middle, UINT64_C(1) << (64 - bits - NORMALIZATION), &hash);
+        cut = find_boundary(data, cdc->minimum, middle, UINT64_C(1) << (64 - bits - NORM_BITS), &hash);
         if (cut == 0)
-            cut = find(data, middle, end, UINT64_C(1) << (64 - bits + NORMALIZATION), &hash);
+            cut = find_boundary(data, middle, end, UINT64_C(1) << (64 - bits + NORM_BITS), &hash);
         if (cut != 0)
             return cut;
     }

@@ -11,14 +11,14 @@
 
 #include "nc_codec_abi.h"
 
-/* log2 of NC_CODEC_MAX_CONTENT: no frame of ours needs a larger window. */
+/* log2 of NC_CODEC_MAX_CONTENT: our frames never need a larger window. */
 #define MAX_WINDOW_LOG 22
 #define WINDOW_LOG_MIN 10
 
 struct library {
     void *handle;
     char version[32];
-    int failed; /* the default library is not looked for again with each chunk */
+    int failed; /* avoids retrying the default library for every chunk */
     struct nc_err why;
     _Atomic int loaded;
 };
@@ -41,26 +41,26 @@ struct nc_codec {
     struct ZSTD_CCtx_s *encoder;
     struct ZSTD_DCtx_s *decoder;
     void *lz4_state;
-    int level; /* that the encoder is set to */
+    int level; /* the encoder's current level */
 };
 
 /* ISO C has no cast from void * to a function pointer; POSIX guarantees the representation. */
 static_assert(sizeof(void *) == sizeof(void (*)(void)), "dlsym");
 static_assert(NC_CODEC_MAX_CONTENT == (size_t)1 << MAX_WINDOW_LOG, "window");
 
-static pthread_mutex_t loading = PTHREAD_MUTEX_INITIALIZER;
+static pthread_mutex_t load_lock = PTHREAD_MUTEX_INITIALIZER;
 
 /* --- zstd ------------------------------------------------------------------------------------ */
 
-static int zstd_failed(size_t result, const char *what, size_t size, struct nc_err *err)
+static int set_zstd_error(size_t result, const char *what, size_t size, struct nc_err *err)
 {
     if (zstd.ZSTD_getErrorCode(result) == NC_CODEC_ZSTD_ERROR_MEMORY_ALLOCATION)
-        return nc_err_set(err, NC_ERR_MEMORY, ENOMEM, "no memory for zstd");
+        return nc_err_set(err, NC_ERR_MEMORY, ENOMEM, "out of memory for zstd");
     return nc_err_set(err, NC_ERR_SYSTEM, 0, "zstd failed to %s %zu bytes: %s", what, size,
                       zstd.ZSTD_getErrorName(result));
 }
 
-static int zstd_encoder(struct nc_codec *codec, int level, struct nc_err *err)
+static int zstd_prepare_encoder(struct nc_codec *codec, int level, struct nc_err *err)
 {
     size_t result;
 
@@ -69,8 +69,8 @@ static int zstd_encoder(struct nc_codec *codec, int level, struct nc_err *err)
     if (codec->encoder == NULL) {
         codec->encoder = zstd.ZSTD_createCCtx();
         if (codec->encoder == NULL)
-            return nc_err_set(err, NC_ERR_MEMORY, ENOMEM, "no memory for zstd");
-        /* The frame around it has a checksum of the content. */
+            return nc_err_set(err, NC_ERR_MEMORY, ENOMEM, "out of memory for zstd");
+        /* The enclosing AMST frame already has a content checksum. */
         result = zstd.ZSTD_CCtx_setParameter(codec->encoder, NC_CODEC_ZSTD_C_CHECKSUM, 0);
         if (!zstd.ZSTD_isError(result))
             result = zstd.ZSTD_CCtx_setParameter(codec->encoder, NC_CODEC_ZSTD_C_CONTENT_SIZE, 1);
@@ -88,64 +88,61 @@ static int zstd_encoder(struct nc_codec *codec, int level, struct nc_err *err)
 fail:
     (void)zstd.ZSTD_freeCCtx(codec->encoder);
     codec->encoder = NULL;
-    return zstd_failed(result, "be set up for", 0, err);
+    return set_zstd_error(result, "initialise for", 0, err);
 }
 
 static int zstd_encode(struct nc_codec *codec, int level, const uint8_t *content, size_t size,
                        uint8_t *ret_coded, size_t capacity, size_t *ret_size, struct nc_err *err)
 {
     size_t result;
-    int code = zstd_encoder(codec, level, err);
+    int code = zstd_prepare_encoder(codec, level, err);
 
     if (code != NC_ERR_OK)
         return code;
-    /* It knows the size, and takes a window no larger than that: MAX_WINDOW_LOG at most. */
+    /* zstd limits the window to the input size, so to MAX_WINDOW_LOG at most. */
     result = zstd.ZSTD_compress2(codec->encoder, ret_coded, capacity, content, size);
     if (!zstd.ZSTD_isError(result))
         *ret_size = result;
     else if (zstd.ZSTD_getErrorCode(result) != NC_CODEC_ZSTD_ERROR_DST_SIZE_TOO_SMALL)
-        return zstd_failed(result, "encode", size, err);
+        return set_zstd_error(result, "encode", size, err);
     return NC_ERR_OK;
 }
 
-/* RFC 8878, section 3.1.1.1, of the header of a frame: magic (4), descriptor (1), window (0 or 1),
- * dictionary, content size. What the library reports of it it reports without the window and
- * the dictionary. */
-static int zstd_check(const uint8_t *coded, size_t coded_size, size_t size, struct nc_err *err)
+/* Validate a zstd frame before decoding. The library does not report window or dictionary, so parse
+ * the header (RFC 8878, 3.1.1.1): magic (4), descriptor (1), window (0 or 1), ... */
+static int zstd_check_frame(const uint8_t *coded, size_t coded_size, size_t size, struct nc_err *err)
 {
     static const uint8_t magic[4] = {0x28, 0xb5, 0x2f, 0xfd};
     unsigned long long declared;
     size_t frame;
 
-    /* Also what tells a skippable frame, which has another one. */
+    /* Also rejects skippable frames, which have a different magic. */
     if (coded_size < 6 || memcmp(coded, magic, sizeof magic) != 0)
-        return nc_err_set(err, NC_ERR_INTEGRITY, 0, "%zu bytes are no frame of zstd", coded_size);
+        return nc_err_set(err, NC_ERR_INTEGRITY, 0, "invalid zstd frame of %zu bytes", coded_size);
     declared = zstd.ZSTD_getFrameContentSize(coded, coded_size);
     if (declared == NC_CODEC_ZSTD_CONTENTSIZE_ERROR)
-        return nc_err_set(err, NC_ERR_INTEGRITY, 0, "the header of a frame of zstd does not hold");
+        return nc_err_set(err, NC_ERR_INTEGRITY, 0, "invalid zstd frame header");
     if (declared == NC_CODEC_ZSTD_CONTENTSIZE_UNKNOWN)
-        return nc_err_set(err, NC_ERR_INTEGRITY, 0, "a chunk of zstd declares no size");
+        return nc_err_set(err, NC_ERR_INTEGRITY, 0, "zstd chunk declares no size");
     if (declared != size)
-        return nc_err_set(err, NC_ERR_INTEGRITY, 0,
-                          "a chunk of zstd declares %llu bytes, %zu were agreed on", declared,
-                          size);
+        return nc_err_set(err, NC_ERR_INTEGRITY, 0, "zstd chunk declares %llu bytes, expected %zu",
+                          declared, size);
     if ((coded[4] & 0x03) != 0)
-        return nc_err_set(err, NC_ERR_INTEGRITY, 0, "a chunk of zstd asks for a dictionary");
+        return nc_err_set(err, NC_ERR_INTEGRITY, 0, "zstd chunk requires a dictionary");
     if ((coded[4] & 0x20) == 0) {
         unsigned long long window = 1ULL << (WINDOW_LOG_MIN + (coded[5] >> 3));
 
         window += window / 8 * (coded[5] & 7);
         if (window > size)
             return nc_err_set(err, NC_ERR_INTEGRITY, 0,
-                              "a chunk of zstd declares a window of %llu bytes for %zu", window,
-                              size);
+                              "zstd window of %llu bytes exceeds the chunk size %zu", window, size);
     }
     frame = zstd.ZSTD_findFrameCompressedSize(coded, coded_size);
     if (zstd.ZSTD_isError(frame))
-        return nc_err_set(err, NC_ERR_INTEGRITY, 0, "a chunk of zstd ends early: %s",
+        return nc_err_set(err, NC_ERR_INTEGRITY, 0, "truncated zstd chunk: %s",
                           zstd.ZSTD_getErrorName(frame));
     if (frame != coded_size)
-        return nc_err_set(err, NC_ERR_INTEGRITY, 0, "%zu bytes follow a chunk of zstd",
+        return nc_err_set(err, NC_ERR_INTEGRITY, 0, "%zu trailing bytes after zstd chunk",
                           coded_size - frame);
     return NC_ERR_OK;
 }
@@ -154,31 +151,31 @@ static int zstd_decode(struct nc_codec *codec, const uint8_t *coded, size_t code
                        uint8_t *ret_content, size_t size, struct nc_err *err)
 {
     size_t result;
-    int code = zstd_check(coded, coded_size, size, err);
+    int code = zstd_check_frame(coded, coded_size, size, err);
 
     if (code != NC_ERR_OK)
         return code;
     if (codec->decoder == NULL) {
         codec->decoder = zstd.ZSTD_createDCtx();
         if (codec->decoder == NULL)
-            return nc_err_set(err, NC_ERR_MEMORY, ENOMEM, "no memory for zstd");
+            return nc_err_set(err, NC_ERR_MEMORY, ENOMEM, "out of memory for zstd");
         result = zstd.ZSTD_DCtx_setParameter(codec->decoder, NC_CODEC_ZSTD_D_WINDOW_LOG_MAX,
                                              MAX_WINDOW_LOG);
         if (zstd.ZSTD_isError(result)) {
             (void)zstd.ZSTD_freeDCtx(codec->decoder);
             codec->decoder = NULL;
-            return zstd_failed(result, "be set up for", 0, err);
+            return set_zstd_error(result, "initialise for", 0, err);
         }
     }
     result = zstd.ZSTD_decompressDCtx(codec->decoder, ret_content, size, coded, coded_size);
     if (zstd.ZSTD_isError(result)) {
         if (zstd.ZSTD_getErrorCode(result) == NC_CODEC_ZSTD_ERROR_MEMORY_ALLOCATION)
-            return zstd_failed(result, "decode", coded_size, err);
-        return nc_err_set(err, NC_ERR_INTEGRITY, 0, "a chunk of zstd cannot be decoded: %s",
+            return set_zstd_error(result, "decode", coded_size, err);
+        return nc_err_set(err, NC_ERR_INTEGRITY, 0, "cannot decode zstd chunk: %s",
                           zstd.ZSTD_getErrorName(result));
     }
     if (result != size)
-        return nc_err_set(err, NC_ERR_INTEGRITY, 0, "a chunk of zstd has %zu bytes, not %zu",
+        return nc_err_set(err, NC_ERR_INTEGRITY, 0, "zstd chunk has %zu bytes, expected %zu",
                           result, size);
     return NC_ERR_OK;
 }
@@ -192,11 +189,11 @@ static int lz4_encode(struct nc_codec *codec, int level, const uint8_t *content,
         capacity > 2 * NC_CODEC_MAX_CONTENT ? (int)(2 * NC_CODEC_MAX_CONTENT) : (int)capacity;
     int result;
 
-    /* Its simpler call has 16 KiB of state on the stack. */
+    /* The simpler LZ4 call would put 16 KiB of state on the stack. */
     if (codec->lz4_state == NULL) {
         codec->lz4_state = calloc(1, (size_t)lz4.LZ4_sizeofState());
         if (codec->lz4_state == NULL)
-            return nc_err_set(err, NC_ERR_MEMORY, ENOMEM, "no memory for lz4");
+            return nc_err_set(err, NC_ERR_MEMORY, ENOMEM, "out of memory for lz4");
     }
     result = lz4.LZ4_compress_fast_extState(codec->lz4_state, (const char *)content,
                                             (char *)ret_coded, (int)size, room, level);
@@ -209,28 +206,28 @@ static int lz4_decode(const uint8_t *coded, size_t coded_size, uint8_t *ret_cont
 {
     int result;
 
-    /* A block grows by one byte in 255: more than this is no block of so little content. */
+    /* lz4 expands by at most one byte in 255, so a larger block is invalid. */
     if (coded_size > size + size / 255 + 16)
         return nc_err_set(err, NC_ERR_INTEGRITY, 0,
-                          "a chunk of lz4, of %zu bytes, is none of %zu bytes", coded_size, size);
+                          "lz4 chunk of %zu bytes is too large for %zu bytes", coded_size, size);
     result = lz4.LZ4_decompress_safe((const char *)coded, (char *)ret_content, (int)coded_size,
                                      (int)size);
     if (result < 0)
         return nc_err_set(err, NC_ERR_INTEGRITY, 0,
-                          "a chunk of lz4 is damaged, or is none of %zu bytes", size);
+                          "lz4 chunk is corrupt or does not decode to %zu bytes", size);
     if ((size_t)result != size)
-        return nc_err_set(err, NC_ERR_INTEGRITY, 0, "a chunk of lz4 has %d bytes, not %zu", result,
+        return nc_err_set(err, NC_ERR_INTEGRITY, 0, "lz4 chunk has %d bytes, expected %zu", result,
                           size);
     return NC_ERR_OK;
 }
 
 /* --- Both ------------------------------------------------------------------------------------ */
 
-static int check_call(int id, size_t size, struct nc_err *err)
+static int check_size_and_load(int id, size_t size, struct nc_err *err)
 {
     if (size == 0 || size > NC_CODEC_MAX_CONTENT)
         return nc_err_set(err, NC_ERR_INVALID, 0,
-                          "a codec takes 1 to %zu bytes of content, not %zu", NC_CODEC_MAX_CONTENT,
+                          "codec input must be 1 to %zu bytes, not %zu", NC_CODEC_MAX_CONTENT,
                           size);
     return nc_codec_load(id, NULL, err);
 }
@@ -238,7 +235,7 @@ static int check_call(int id, size_t size, struct nc_err *err)
 int nc_codec_encode(struct nc_codec *codec, int id, int level, const uint8_t *content, size_t size,
                     uint8_t *ret_coded, size_t capacity, size_t *ret_size, struct nc_err *err)
 {
-    int code = check_call(id, size, err);
+    int code = check_size_and_load(id, size, err);
 
     *ret_size = 0;
     if (code != NC_ERR_OK)
@@ -260,7 +257,7 @@ int nc_codec_encode(struct nc_codec *codec, int id, int level, const uint8_t *co
 int nc_codec_decode(struct nc_codec *codec, int id, const uint8_t *coded, size_t coded_size,
                     uint8_t *ret_content, size_t size, struct nc_err *err)
 {
-    int code = check_call(id, size, err);
+    int code = check_size_and_load(id, size, err);
 
     if (code != NC_ERR_OK)
         return code;
@@ -269,8 +266,8 @@ int nc_codec_decode(struct nc_codec *codec, int id, const uint8_t *coded, size_t
     if (id == NC_CODEC_LZ4)
         return lz4_decode(coded, coded_size, ret_content, size, err);
     if (coded_size != size)
-        return nc_err_set(err, NC_ERR_INTEGRITY, 0, "%zu raw bytes, %zu were agreed on", coded_size,
-                          size);
+        return nc_err_set(err, NC_ERR_INTEGRITY, 0, "raw chunk has %zu bytes, expected %zu",
+                          coded_size, size);
     memcpy(ret_content, coded, size);
     return NC_ERR_OK;
 }
@@ -279,7 +276,7 @@ int nc_codec_open(struct nc_codec **ret_codec, struct nc_err *err)
 {
     *ret_codec = calloc(1, sizeof **ret_codec);
     if (*ret_codec == NULL)
-        return nc_err_set(err, NC_ERR_MEMORY, ENOMEM, "no memory for a codec");
+        return nc_err_set(err, NC_ERR_MEMORY, ENOMEM, "out of memory for a codec");
     return NC_ERR_OK;
 }
 
@@ -304,22 +301,22 @@ size_t nc_codec_memory(const struct nc_codec *codec)
 
 /* --- Loading --------------------------------------------------------------------------------- */
 
-static int find(void *handle, const char *symbol, void *ret_function, struct nc_err *err)
+static int resolve_symbol(void *handle, const char *symbol, void *ret_function, struct nc_err *err)
 {
     void *function = dlsym(handle, symbol);
 
     if (function == NULL)
-        return nc_err_set(err, NC_ERR_UNAVAILABLE, 0, "the library has no %s", symbol);
+        return nc_err_set(err, NC_ERR_UNAVAILABLE, 0, "codec library lacks symbol %s", symbol);
     memcpy(ret_function, &function, sizeof function);
     return NC_ERR_OK;
 }
 
-static int find_zstd(struct nc_err *err)
+static int resolve_zstd_symbols(struct nc_err *err)
 {
     int code;
 
 #define X(name, type, parameters)                                                                  \
-    code = find(zstd.library.handle, #name, &zstd.name, err);                                      \
+    code = resolve_symbol(zstd.library.handle, #name, &zstd.name, err);                                      \
     if (code != NC_ERR_OK)                                                                         \
         return code;
     NC_CODEC_ZSTD_SYMBOLS(X)
@@ -329,12 +326,12 @@ static int find_zstd(struct nc_err *err)
     return NC_ERR_OK;
 }
 
-static int find_lz4(struct nc_err *err)
+static int resolve_lz4_symbols(struct nc_err *err)
 {
     int code;
 
 #define X(name, type, parameters)                                                                  \
-    code = find(lz4.library.handle, #name, &lz4.name, err);                                        \
+    code = resolve_symbol(lz4.library.handle, #name, &lz4.name, err);                                        \
     if (code != NC_ERR_OK)                                                                         \
         return code;
     NC_CODEC_LZ4_SYMBOLS(X)
@@ -343,7 +340,7 @@ static int find_lz4(struct nc_err *err)
     return NC_ERR_OK;
 }
 
-static int load_one(struct library *library, int id, const char *soname, struct nc_err *err)
+static int load_library(struct library *library, int id, const char *soname, struct nc_err *err)
 {
     int code;
 
@@ -352,46 +349,46 @@ static int load_one(struct library *library, int id, const char *soname, struct 
         const char *reason = dlerror();
 
         return nc_err_set(err, NC_ERR_UNAVAILABLE, 0, "%s",
-                          reason != NULL ? reason : "the library cannot be loaded");
+                          reason != NULL ? reason : "cannot load the codec library");
     }
-    code = id == NC_CODEC_ZSTD ? find_zstd(err) : find_lz4(err);
+    code = id == NC_CODEC_ZSTD ? resolve_zstd_symbols(err) : resolve_lz4_symbols(err);
     if (code != NC_ERR_OK)
         (void)dlclose(library->handle);
     return code;
 }
 
-static struct library *library_of(int id)
+static struct library *get_library(int id)
 {
     return id == NC_CODEC_ZSTD ? &zstd.library : id == NC_CODEC_LZ4 ? &lz4.library : NULL;
 }
 
 int nc_codec_load(int id, const char *soname, struct nc_err *err)
 {
-    struct library *library = library_of(id);
+    struct library *library = get_library(id);
     int code;
 
     if (id == NC_CODEC_RAW)
         return NC_ERR_OK;
     if (library == NULL)
-        return nc_err_set(err, NC_ERR_INVALID, 0, "there is no codec %d", id);
+        return nc_err_set(err, NC_ERR_INVALID, 0, "unknown codec %d", id);
     if (atomic_load_explicit(&library->loaded, memory_order_acquire))
         return NC_ERR_OK;
-    (void)pthread_mutex_lock(&loading);
+    (void)pthread_mutex_lock(&load_lock);
     if (atomic_load_explicit(&library->loaded, memory_order_relaxed)) {
         code = NC_ERR_OK;
     } else if (soname != NULL) {
-        code = load_one(library, id, soname, err);
+        code = load_library(library, id, soname, err);
     } else {
         if (!library->failed) {
             soname = id == NC_CODEC_ZSTD ? "libzstd.so.1" : "liblz4.so.1";
-            library->failed = load_one(library, id, soname, &library->why) != NC_ERR_OK;
+            library->failed = load_library(library, id, soname, &library->why) != NC_ERR_OK;
         }
         code = library->failed ? nc_err_set(err, NC_ERR_UNAVAILABLE, 0, "%s", library->why.reason)
                                : NC_ERR_OK;
     }
     if (code == NC_ERR_OK)
         atomic_store_explicit(&library->loaded, 1, memory_order_release);
-    (void)pthread_mutex_unlock(&loading);
+    (void)pthread_mutex_unlock(&load_lock);
     return code;
 }
 
@@ -408,15 +405,15 @@ unsigned nc_codec_available(void)
 
 const char *nc_codec_version(int id)
 {
-    struct library *library = library_of(id);
+    struct library *library = get_library(id);
 
     return library != NULL && nc_codec_load(id, NULL, NULL) == NC_ERR_OK ? library->version : "";
 }
 
 const char *nc_codec_missing(int id)
 {
-    struct library *library = library_of(id);
+    struct library *library = get_library(id);
 
-    /* Why is not written again: the default library is looked for once. */
+    /* Safe without the lock: `why` is written only once. */
     return library == NULL || nc_codec_load(id, NULL, NULL) == NC_ERR_OK ? "" : library->why.reason;
 }

@@ -1,7 +1,6 @@
-/* The part of libzstd's and liblz4's interfaces this extension uses, declared here, so that neither
- * headers nor libraries are needed to build. Only functions of the stable API (zstd 1.4.0, lz4
- * 1.8.0 and later). Where the headers are there, native/tests/test_codec_abi.c holds these
- * declarations against them. Private to nc_codec.c and its tests. */
+/* Declarations of the libzstd and liblz4 functions in use, so that the build needs neither headers
+ * nor libraries. Stable API only (zstd 1.4.0, lz4 1.8.0 and later). test_codec_abi.c checks them
+ * against the real headers if installed. Private to nc_codec.c and its tests. */
 #ifndef NC_CODEC_ABI_H
 #define NC_CODEC_ABI_H
 
@@ -10,8 +9,7 @@
 struct ZSTD_CCtx_s;
 struct ZSTD_DCtx_s;
 
-/* X(name, return type, parameters): makes the table of pointers and the loader. Enums are passed
- * as the integers they are. */
+/* X(name, return type, parameters): generates the pointer table and loader. Enums are integers. */
 #define NC_CODEC_ZSTD_SYMBOLS(X)                                                                   \
     X(ZSTD_versionString, const char *, (void))                                                    \
     X(ZSTD_isError, unsigned, (size_t code))                                                       \
@@ -39,7 +37,7 @@ struct ZSTD_DCtx_s;
       (void *state, const char *in, char *out, int size, int capacity, int acceleration))          \
     X(LZ4_decompress_safe, int, (const char *in, char *out, int size, int capacity))
 
-/* Values of enums and macros, which no symbol carries. */
+/* Enum and macro values, which dlsym cannot provide. */
 #define NC_CODEC_ZSTD_C_LEVEL 100
 #define NC_CODEC_ZSTD_C_CONTENT_SIZE 200
 #define NC_CODEC_ZSTD_C_CHECKSUM 201

@@ -7,23 +7,23 @@
 #include <immintrin.h>
 
 #define AVX2 __attribute__((target("avx2")))
-/* Smaller pieces may well be read while they are still in a cache. */
-#define LEAST (64u * 1024)
-#define PAGE 4096u
-#define TURN (4 * sizeof(__m256i))
+/* Smaller copies are likely to be read while still cached. */
+#define MIN_STREAM_BYTES (64u * 1024)
+#define PAGE_BYTES 4096u
+#define STRIDE_BYTES (4 * sizeof(__m256i))
 
-/* The first write to a page waits until the CPU has marked it as written to, and all that goes past
- * the caches waits behind it. So pages are marked before, by writes that change nothing. */
-static void mark_pages(uint8_t *out, size_t size)
+/* Set each page's dirty bit with a no-op write. Otherwise the first write to a page stalls all
+ * non-temporal stores while the CPU sets it. */
+static void predirty_pages(uint8_t *out, size_t size)
 {
-    for (size_t at = 0; at < size; at += PAGE)
+    for (size_t at = 0; at < size; at += PAGE_BYTES)
         (void)__atomic_fetch_or(out + at, 0, __ATOMIC_RELAXED);
 }
 
-/* `out` is aligned to a vector, and size a multiple of TURN. */
-AVX2 static void stream(uint8_t *out, const uint8_t *data, size_t size)
+/* Copy with non-temporal stores. `out` is vector-aligned, size a multiple of STRIDE_BYTES. */
+AVX2 static void copy_streaming(uint8_t *out, const uint8_t *data, size_t size)
 {
-    for (size_t at = 0; at < size; at += TURN) {
+    for (size_t at = 0; at < size; at += STRIDE_BYTES) {
         const __m256i *from = (const void *)(data + at);
         __m256i *to = (void *)(out + at);
         __m256i a = _mm256_loadu_si256(from);
@@ -36,7 +36,7 @@ AVX2 static void stream(uint8_t *out, const uint8_t *data, size_t size)
         _mm256_stream_si256(to + 2, c);
         _mm256_stream_si256(to + 3, d);
     }
-    _mm_sfence(); /* it is there before whoever is told of it looks */
+    _mm_sfence(); /* make the stores visible before any reader is notified */
 }
 #endif
 
@@ -46,13 +46,13 @@ void nc_copy_away(void *out, const void *data, size_t size)
     const uint8_t *from = data;
 
 #ifdef __x86_64__
-    if (size >= LEAST && __builtin_cpu_supports("avx2")) {
+    if (size >= MIN_STREAM_BYTES && __builtin_cpu_supports("avx2")) {
         size_t head = -(uintptr_t)to % sizeof(__m256i);
-        size_t body = (size - head) / TURN * TURN;
+        size_t body = (size - head) / STRIDE_BYTES * STRIDE_BYTES;
 
-        mark_pages(to, size);
+        predirty_pages(to, size);
         memcpy(to, from, head);
-        stream(to + head, from + head, body);
+        copy_streaming(to + head, from + head, body);
         to += head + body;
         from += head + body;
         size -= head + body;

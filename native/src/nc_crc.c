@@ -14,10 +14,10 @@ static uint32_t tables[SLICES][256];
 static uint32_t squares[32]; /* x^(2^i) mod P */
 static nc_crc_kernel *kernel;
 static const char *kernel_name;
-static pthread_once_t prepared = PTHREAD_ONCE_INIT;
+static pthread_once_t init_once = PTHREAD_ONCE_INIT;
 
-/* a * b mod P. */
-static uint32_t product(uint32_t a, uint32_t b)
+/* Return a * b mod P. */
+static uint32_t multiply_mod_p(uint32_t a, uint32_t b)
 {
     uint32_t sum = 0;
 
@@ -29,7 +29,7 @@ static uint32_t product(uint32_t a, uint32_t b)
     return sum;
 }
 
-static void prepare(void)
+static void init_crc_tables(void)
 {
     for (uint32_t byte = 0; byte < 256; byte++) {
         uint32_t state = byte;
@@ -48,7 +48,7 @@ static void prepare(void)
     }
     squares[0] = ONE >> 1;
     for (size_t i = 1; i < sizeof squares / sizeof squares[0]; i++)
-        squares[i] = product(squares[i - 1], squares[i - 1]);
+        squares[i] = multiply_mod_p(squares[i - 1], squares[i - 1]);
 
     kernel = nc_crc_state_tables;
     kernel_name = "tables";
@@ -67,7 +67,7 @@ static void prepare(void)
 #endif
 }
 
-static uint32_t load32(const uint8_t *data)
+static uint32_t load_le32(const uint8_t *data)
 {
     uint32_t word;
 
@@ -75,8 +75,8 @@ static uint32_t load32(const uint8_t *data)
     return le32toh(word);
 }
 
-/* Four bytes with `after` bytes behind them. Written out: at -O2 the loop costs half the speed. */
-static uint32_t slices4(uint32_t word, size_t after)
+/* Return the CRC term of a word followed by `after` bytes. Unrolled: a loop is half as fast. */
+static uint32_t crc_word(uint32_t word, size_t after)
 {
     return tables[after + 3][word & 0xff] ^ tables[after + 2][word >> 8 & 0xff] ^
            tables[after + 1][word >> 16 & 0xff] ^ tables[after][word >> 24];
@@ -85,10 +85,10 @@ static uint32_t slices4(uint32_t word, size_t after)
 uint32_t nc_crc_state_tables(uint32_t state, const uint8_t *data, size_t size)
 {
     for (; size >= 16; data += 16, size -= 16)
-        state = slices4(load32(data) ^ state, 12) ^ slices4(load32(data + 4), 8) ^
-                slices4(load32(data + 8), 4) ^ slices4(load32(data + 12), 0);
+        state = crc_word(load_le32(data) ^ state, 12) ^ crc_word(load_le32(data + 4), 8) ^
+                crc_word(load_le32(data + 8), 4) ^ crc_word(load_le32(data + 12), 0);
     for (; size >= 4; data += 4, size -= 4)
-        state = slices4(load32(data) ^ state, 0);
+        state = crc_word(load_le32(data) ^ state, 0);
     for (; size > 0; data++, size--)
         state = state >> 8 ^ tables[0][(state ^ *data) & 0xff];
     return state;
@@ -96,13 +96,13 @@ uint32_t nc_crc_state_tables(uint32_t state, const uint8_t *data, size_t size)
 
 uint32_t nc_crc32(uint32_t crc, const void *data, size_t size)
 {
-    (void)pthread_once(&prepared, prepare);
+    (void)pthread_once(&init_once, init_crc_tables);
     return ~kernel(~crc, data, size);
 }
 
 uint32_t nc_crc32_tables(uint32_t crc, const void *data, size_t size)
 {
-    (void)pthread_once(&prepared, prepare);
+    (void)pthread_once(&init_once, init_crc_tables);
     return ~nc_crc_state_tables(~crc, data, size);
 }
 
@@ -110,18 +110,18 @@ uint32_t nc_crc32_zeros(uint32_t crc, uint64_t size)
 {
     uint32_t state = ~crc;
 
-    (void)pthread_once(&prepared, prepare);
+    (void)pthread_once(&init_once, init_crc_tables);
     /* A zero byte multiplies the register by x^8 = x^(2^3). P is primitive, so x^(2^32) = x and the
      * table of squares starts over after 32. */
     for (size_t i = 3; size != 0; size >>= 1, i++) {
         if (size & 1)
-            state = product(squares[i % 32], state);
+            state = multiply_mod_p(squares[i % 32], state);
     }
     return ~state;
 }
 
 const char *nc_crc32_kernel(void)
 {
-    (void)pthread_once(&prepared, prepare);
+    (void)pthread_once(&init_once, init_crc_tables);
     return kernel_name;
 }

@@ -1,11 +1,11 @@
-/* CRC-32 by folding: what the kernels share, and the constants they fold with.
+/* CRC-32 by folding: declarations and constants shared by the kernels.
  *
  * A message is a polynomial over GF(2), its first bit the highest coefficient, and its CRC is the
  * remainder by P = x^32 + 0x04c11db7. Nothing is lost when a part of the message is replaced by
  * another of the same remainder. So a 128-bit block A at a distance of D bits before the block B is
- * removed by adding A * x^D mod P to B: two carry-less multiplications instead of a walk.
+ * removed by adding A * x^D mod P to B: two carry-less multiplications instead of a byte loop.
  *
- * Bytes are loaded as they lie, least significant bit first, so bit i of a 64-bit half stands for
+ * Bytes are loaded in memory order, least significant bit first, so bit i of a 64-bit half stands for
  * x^(63 - i). The half at the lower address, L, counts x^64 times the other, H:
  *
  *     A * x^D = L * x^(D + 64) + H * x^D
@@ -18,30 +18,30 @@
  *     low  = reversed(x^(D + 31) mod P)
  *     high = reversed(x^(D - 33) mod P)
  *
- * native/tests/test_crc.c computes them anew. Private to nc_crc*.c and their tests. */
+ * native/tests/test_crc.c recomputes them. Private to nc_crc*.c and their tests. */
 #ifndef NC_CRC_FOLD_H
 #define NC_CRC_FOLD_H
 
 #include <stddef.h>
 #include <stdint.h>
 
-/* X(D in bits, low, high): makes the kernels' constants, and the test's table. */
+/* X(D in bits, low, high): generates the kernels' constants and the test's table. */
 #define NC_CRC_FOLDS(X)                                                                            \
     X(128, 0xae689191u, 0xccaa009eu)                                                               \
     X(512, 0x8f352d95u, 0x1d9513d7u)                                                               \
     X(2048, 0xce3371cbu, 0xe95c1271u)
 
-/* The kernels continue a register, which is the complement of a CRC. */
+/* A kernel updates the CRC register, which is the complement of the CRC. */
 typedef uint32_t nc_crc_kernel(uint32_t state, const uint8_t *data, size_t size);
 
 uint32_t nc_crc_state_tables(uint32_t state, const uint8_t *data, size_t size);
 
 #if defined(__x86_64__)
 #define NC_CRC_FOLDING 1
-/* Any size; below NC_CRC_PCLMUL_LEAST the tables do all of it. */
+/* Any size; inputs below NC_CRC_PCLMUL_LEAST use the table kernel. */
 #define NC_CRC_PCLMUL_LEAST 64
 uint32_t nc_crc_state_pclmul(uint32_t state, const uint8_t *data, size_t size);
-/* Any size; below NC_CRC_VPCLMUL_LEAST the kernel above does all of it. */
+/* Any size; inputs below NC_CRC_VPCLMUL_LEAST use the pclmul kernel. */
 #define NC_CRC_VPCLMUL_LEAST 512
 uint32_t nc_crc_state_vpclmul(uint32_t state, const uint8_t *data, size_t size);
 uint32_t nc_crc_state_vpclmul256(uint32_t state, const uint8_t *data, size_t size);
