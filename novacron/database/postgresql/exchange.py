@@ -1,4 +1,4 @@
-"""The parts of one round trip to PostgreSQL: session mode, statements, and their answer."""
+"""The parts of one round trip to PostgreSQL: session mode, statements and response."""
 
 from __future__ import annotations
 
@@ -13,17 +13,17 @@ Key = tuple[bytes, tuple[int, ...]]
 
 
 class LostError(Exception):
-    """The connection broke while something was under way."""
+    """The connection was lost during an exchange."""
 
     def __init__(self, why: str, *, sent: bool = True) -> None:
         super().__init__(why)
         self.why = why
         self.sent = sent
-        """Whether anything of it may have reached the server."""
+        """Whether any of the statements may have reached the server."""
 
 
 class OverdueError(Exception):
-    """The deadline passed; the server has let go of the statement, and nothing was done."""
+    """The deadline passed, and the statement was cancelled without effect."""
 
 
 class Mode(Record):
@@ -31,10 +31,9 @@ class Mode(Record):
 
     writing: bool
     statement_timeout: int
-    """Milliseconds."""
 
     def differences(self, present: Mode | None) -> list[bytes]:
-        """The statements for a session that is in the mode *present*."""
+        """Return the SET statements that switch a session from *present* to this mode."""
         found = []
         if present is None or present.writing != self.writing:
             found.append(_WRITING if self.writing else _READING)
@@ -58,11 +57,11 @@ class Step:
     ) -> None:
         self.bound = bound
         self.rows = rows
-        """Rows that are kept; one more is noticed."""
+        """The maximum number of rows to keep; more are detected as an overflow."""
         self.first = first
-        """Whether more than :attr:`rows` are no failure."""
+        """Whether extra rows are dropped rather than treated as an overflow."""
         self.optional = optional
-        """Whether the server may refuse it; then there is an empty row."""
+        """Whether the statement may fail, which then yields an empty row."""
 
 
 class Answer:
@@ -80,13 +79,13 @@ class Answer:
         self.error: pq.abc.PGresult | None = None
         """The first failure."""
         self.stale = False
-        """Whether it failed for a prepared statement whose tables have changed since."""
+        """Whether the failure was caused by an outdated prepared statement."""
         self.unreplicated = False
-        """Whether it was committed without the standby that commits are to wait for."""
+        """Whether the commit was not confirmed by the synchronous standby."""
 
 
 class Expected:
-    """An answer that is still to come."""
+    """A result that has not been read from the pipeline yet."""
 
     __slots__ = ("first", "kept", "key", "name", "optional", "rows", "setting", "started")
 
@@ -98,9 +97,9 @@ class Expected:
         self.rows = rows
         """-1: a synchronisation point."""
         self.key = key
-        """Set where it is the preparation of a statement."""
+        """Set if this result is for preparing a statement."""
         self.name = name
         self.setting = False
-        """Whether it sets the session's mode; a failure is then the mode's and nobody else's."""
+        """Whether this sets the session's mode; a failure then only resets the known mode."""
         self.optional = False
         self.started = False

@@ -1,7 +1,6 @@
-"""Watches the servers that are not in use, and moves the pool to one that was promoted.
+"""Polls the servers that are not in use, and switches the pool to a newly promoted primary.
 
-A server that takes changes on a newer timeline has been promoted beside the one in use, which nobody has
-stopped, and is used from then on.
+A writable server on a newer timeline was promoted while the old primary kept running.
 """
 
 from __future__ import annotations
@@ -22,12 +21,12 @@ from novacron.errors import NovaCronError
 logger = logging.getLogger("novacron.database")
 
 LOOK_EVERY = 10.0
-"""Seconds between two looks at the servers that are not in use. Each is a login there; a thousand nodes
-make a hundred a second, half a core of a server that has little else to do. As long may a node write
-to a server that was replaced and lives on; where commits wait for a standby, none of that is taken for
-written, and the node looks at once."""
+"""Each poll is a login; a thousand nodes cause a hundred per second, about half a core.
+
+A node may write to a superseded primary for this long. With synchronous replication, those writes
+are not acknowledged and trigger an immediate poll.
+"""
 LOOK_PAUSE = 1.0
-"""Least seconds between two such looks."""
 
 
 class FailoverMonitor:
@@ -36,14 +35,14 @@ class FailoverMonitor:
         self._target = pool.target
         self._doubt = trio.Event()
         self.rival: DatabaseStaleError | None = None
-        """Another server that takes changes, as of the last look."""
+        """The error for a second writable server, as of the last poll."""
 
     def hurry(self) -> None:
-        """There is doubt that the server in use is still the one to use: look soon."""
+        """Poll the other servers soon, because the primary may have been superseded."""
         self._doubt.set()
 
     async def watch(self) -> None:
-        """Look now and then, until cancelled."""
+        """Poll the other servers periodically until cancelled."""
         while True:
             await trio.sleep(LOOK_PAUSE)
             with trio.move_on_after(LOOK_EVERY * random.uniform(0.75, 1.25)):
@@ -75,12 +74,12 @@ class FailoverMonitor:
             if found is not None and await self._is_beside(found, present):
                 rival = beside(connection.where, found)
         if rival is not None and self.rival is None:
-            logger.warning("another PostgreSQL takes changes", extra={"why": str(rival)})
+            logger.warning("a second PostgreSQL server is writable", extra={"why": str(rival)})
         self.rival = rival
 
     async def _is_beside(self, found: Timeline, present: Endpoint) -> bool:
-        """Whether that is another server than the one in use, which may have several names. That one is
-        asked as well: it may have been restarted since."""
+        """Return whether *found* is a second primary rather than an alias of the one in use. The
+        server in use is queried again, since it may have restarted."""
         try:
             connection = await dial_one(self._target, present)
         except NovaCronError:
@@ -90,7 +89,7 @@ class FailoverMonitor:
 
     def _move(self, connection: Connection, present: Endpoint) -> None:
         logger.warning(
-            "another PostgreSQL was promoted; it is used from now on",
+            "switching to a newly promoted PostgreSQL server",
             extra={"server": connection.where, "was": present.address},
         )
         self._pool.adopt(connection)

@@ -1,4 +1,4 @@
-"""Migrates a PostgreSQL database, for the boot and for the commands. All functions block.
+"""Migrates a PostgreSQL database, at boot or from a command. All functions block.
 
 One process migrates at a time, in one transaction: a kill leaves the old schema or the new.
 """
@@ -14,22 +14,17 @@ from novacron.database.schema import revisions, seal
 from novacron.database.store import DatabaseLimitError
 
 LOCK_KEY = int.from_bytes(b"NOVACRON", "big")
-"""The advisory lock that the migrating process holds. An administrator who changes the schema by hand
-may hold it meanwhile: 5642823696420851534."""
+"""The migration's advisory lock, 5642823696420851534. Take it to change the schema by hand."""
 
 LOOK_SECONDS = 0.25
-"""Between two attempts to get the lock. Waiting in the server would be quicker by half of that, and
-could neither be cancelled nor reported."""
+"""The lock is polled because a wait in the server could be neither cancelled nor reported."""
 
 
 class SchemaChange:
-    """Begins a transaction on *session* that holds the lock. The caller commits it.
+    """A transaction on *session* that holds the migration lock. The caller commits it.
 
-    Args:
-      progress: called now and then during the wait for the lock; may raise to give up.
-
-    Raises:
-      DatabaseLimitError: another process held the lock for ``database.postgresql.migrate_timeout``.
+    *progress* is called while waiting for the lock, and may raise to abort. Raises
+    DatabaseLimitError after ``database.postgresql.migrate_timeout``.
     """
 
     def __init__(self, session: Session, progress: Callable[[str], None]) -> None:
@@ -45,9 +40,8 @@ class SchemaChange:
             if time.monotonic() > give_up:
                 raise DatabaseLimitError(
                     f"the schema of the database at {session.where} is locked",
-                    why=f"a node or a command has been changing it for {seconds:g} s",
-                    remedy="wait for it; if it is gone, end its session: SELECT pid FROM pg_locks "
-                    "WHERE locktype = 'advisory'",
+                    why=f"another node or command has held the migration lock for {seconds:g} s",
+                    remedy="wait for the migration to finish; if its process has died, end its session: SELECT pid FROM pg_locks WHERE locktype = 'advisory'",
                     key="database.postgresql.migrate_timeout",
                 )
             progress("waiting for another node or command that is migrating the database")
@@ -58,7 +52,7 @@ class SchemaChange:
             self._migrator.upgrade(revision)
 
     def claim(self, authority: str) -> None:
-        """Make the database that of *authority*'s cluster, unless it has an owner."""
+        """Record *authority*'s cluster as the database's owner, unless it already has one."""
         created = time.time()
         self.session.execute(
             "INSERT INTO cluster_identity (slot, authority, created, seal) VALUES (1, %s, %s, %s)"
@@ -70,19 +64,15 @@ class SchemaChange:
 def migrate_database(
     session: Session, ours: tuple[str, ...], progress: Callable[[str], None], lock_timeout: float
 ) -> str | None:
-    """Run the pending migrations and claim the database for ``ours[0]``; the revision it had before.
+    """Run pending migrations, claim the database, and return its previous revision.
 
-    Args:
-      ours: this cluster's name, then the authorities it has now or had once.
-      lock_timeout: seconds to wait for a table that a forgotten transaction holds.
-
-    Raises:
-      DatabaseError: it is not this cluster's, or a step failed; nothing was changed.
+    *cluster_hashes* is the cluster's id followed by its current and former CAs. Raises
+    DatabaseError, changing nothing, for another cluster's database or a failed step.
     """
     place = f"the database at {session.where}"
     change = SchemaChange(session, progress)
     session.limit_lock_waits(lock_timeout)
-    # A process that freezes here must not hold the lock for ever.
+    # A process that freezes here must not hold the lock forever.
     idle = "idle_in_transaction_session_timeout"
     session.execute(f"SET LOCAL {idle} = '{session.target.pinned[idle]}'")
     before = read_revision(session.row, place)

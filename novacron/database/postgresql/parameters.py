@@ -1,8 +1,8 @@
-"""Translates for PostgreSQL: ``:name`` to ``$1``, and values to and from the wire format.
+"""Converts ``:name`` parameters to ``$1``, and values to and from PostgreSQL's wire format.
 
-Every value travels in binary with the type it has in Python, never as text whose type the server
-guesses: ``int`` is ``bigint``, so that arithmetic has 64 bits as in SQLite, and one statement is one
-prepared statement whatever the number's size. Formats: the server's ``*recv`` functions
+Values are sent in binary with their Python type, so the server never guesses: ``int`` is always
+``bigint``, which gives 64-bit arithmetic as in SQLite and one prepared statement for all sizes.
+Formats: the server's ``*recv`` functions
 (https://www.postgresql.org/docs/15/protocol-overview.html).
 """
 
@@ -22,11 +22,9 @@ INT8, FLOAT8, TEXT, BYTEA, UNKNOWN = 20, 701, 25, 17, 0
 """Object ids of built-in types (``pg_type.dat``). UNKNOWN lets the server infer the type of NULL."""
 
 MOST_CACHED = 2000
-"""Statements whose translation is kept. The product has some hundreds of texts; one that is made
-anew each time must not fill the memory."""
+"""NovaCron has a few hundred statements; generated ones must not exhaust memory."""
 
 _LONGEST = 1 << 30
-"""Bytes; the server takes no larger value."""
 
 _TOKENS = re.compile(
     r"""
@@ -64,7 +62,7 @@ class Bound:
 
 @lru_cache(MOST_CACHED)
 def translate(sql: str) -> tuple[bytes, tuple[str, ...]]:
-    """*sql* with numbered parameters, and the names that its ``$1``, ``$2``, … stand for."""
+    """Replace ``:name`` parameters with ``$1``, ``$2``, …; return the SQL and the names in order."""
     numbers: dict[str, int] = {}
 
     def number(match: re.Match[str]) -> str:
@@ -76,18 +74,16 @@ def translate(sql: str) -> tuple[bytes, tuple[str, ...]]:
     try:
         text = _TOKENS.sub(number, sql).encode()
     except UnicodeEncodeError as error:
-        raise bad_statement("its text is not Unicode") from error
+        raise bad_statement("the SQL text is not valid Unicode") from error
     if b"\0" in text:
-        raise bad_statement("its text holds a zero byte")
+        raise bad_statement("the SQL text contains a NUL byte")
     return text, tuple(numbers)
 
 
 def bind(sql: str, parameters: Parameters | None) -> Bound:
-    """*sql* with the values of *parameters*; those it does not name are left out.
+    """Bind *parameters* to *sql*, ignoring unused ones.
 
-    Raises:
-      DatabaseInvalidError: a parameter is missing, or its value cannot be stored. No value is in
-        the message.
+    Raises DatabaseInvalidError, without quoting the value, for a missing or unsupported parameter.
     """
     text, names = translate(sql)
     given = parameters or {}
@@ -99,9 +95,9 @@ def bind(sql: str, parameters: Parameters | None) -> Bound:
         except KeyError:
             raise bad_statement(f"the parameter :{name} has no value") from None
         except struct.error:
-            raise bad_statement(f"the number of :{name} does not fit into 64 bits") from None
+            raise bad_statement(f"the parameter :{name} does not fit in 64 bits") from None
         except UnicodeEncodeError:
-            raise bad_statement(f"the text of :{name} is not Unicode") from None
+            raise bad_statement(f"the parameter :{name} is not valid Unicode") from None
         if data is not None and len(data) >= _LONGEST:
             raise bad_statement(f"the value of :{name} is larger than 1 GiB")
         oids.append(oid)
@@ -120,11 +116,11 @@ def _encode(name: str, value: object) -> tuple[int, bytes | None]:
         return FLOAT8, _pack_float(value)
     if isinstance(value, bytes | bytearray | memoryview):
         return BYTEA, bytes(value)
-    raise bad_statement(f"the parameter :{name} is a {type(value).__name__}")
+    raise bad_statement(f"the parameter :{name} has the unsupported type {type(value).__name__}")
 
 
 class _Number(Loader):
-    """``numeric``: what a sum of integers is here, and an integer in SQLite."""
+    """Loads a whole ``numeric``, such as a sum of integers, as an int, as in SQLite."""
 
     def load(self, data: bytes | bytearray | memoryview) -> int | float:
         text = bytes(data)
@@ -132,14 +128,14 @@ class _Number(Loader):
 
 
 class _Truth(Loader):
-    """``boolean``: the seam's are 0 and 1."""
+    """Loads ``boolean`` as 0 or 1, as the Store interface requires."""
 
     def load(self, data: bytes | bytearray | memoryview) -> int:
         return int(bytes(data) == b"t")
 
 
 class _Context:
-    """The driver's loaders, with these two."""
+    """psycopg's default loaders, with the two overrides above."""
 
     def __init__(self) -> None:
         self.adapters = AdaptersMap(adapters)

@@ -1,7 +1,7 @@
-"""A bounded pool of connections to PostgreSQL, which knows whether the server is away.
+"""A bounded pool of PostgreSQL connections that tracks server outages.
 
-The first call that cannot connect begins an outage. From then on every call fails at once, until the
-:mod:`~novacron.database.postgresql.supervisor` has found the server again.
+The first failed connection starts an outage. Calls then fail fast until the
+:mod:`~novacron.database.postgresql.supervisor` has reconnected.
 """
 
 from __future__ import annotations
@@ -33,17 +33,17 @@ from novacron.observe import Gauge
 
 logger = logging.getLogger("novacron.database")
 
-AWAY = Gauge("novacron_database_away", "1 while the database server is away, else 0.")
+AWAY = Gauge("novacron_database_away", "1 while the database server is unavailable, else 0.")
 CONNECTIONS = Gauge("novacron_database_connections", "Connections to the database server.")
 
 TICK = 0.5
-"""Seconds between two rounds of the supervisor, and between two refused connections."""
+"""The supervisor's interval, and the retry delay after a refused connection."""
 IDLE_SECONDS = 300.0
-"""Seconds after which an idle connection above ``pool_min`` is closed."""
+"""Applies to connections above ``pool_min``."""
 
 
 class Outage:
-    """Since when the server is away, and why."""
+    """The start time and cause of a server outage."""
 
     def __init__(self, error: NovaCronError) -> None:
         self.error = error
@@ -51,11 +51,11 @@ class Outage:
 
     def describe(self) -> str:
         stamp = time.strftime("%Y-%m-%d %H:%M:%SZ", time.gmtime(self.since))
-        return f"PostgreSQL is away since {stamp}: {self.error}"
+        return f"PostgreSQL has been unavailable since {stamp}: {self.error}"
 
 
 class Pool:
-    """Connections to *target*."""
+    """A pool of connections to *target*."""
 
     def __init__(self, target: Target) -> None:
         self.target = target
@@ -70,11 +70,11 @@ class Pool:
         self._unused = trio.Event()
         self._returned = trio.lowlevel.ParkingLot()
         self.refusal: NovaCronError | None = None
-        """Why the server accepts no new connection, although the open ones work."""
+        """Why the server refuses new connections while the open ones still work."""
         self.dial_after = 0.0
-        """Trio's time before which a refused connection is not tried again."""
+        """Trio time before which a refused connection is not retried."""
         self.waiting = 0
-        """Calls that wait for a connection."""
+        """The number of calls waiting for a connection."""
         AWAY.set(0.0)
 
     @property
@@ -87,18 +87,18 @@ class Pool:
         return (self.preferred or self.target.endpoints[0]).address
 
     def in_use(self) -> Endpoint | None:
-        """The server in use; None during an outage."""
+        """Return the server in use, or None during an outage."""
         return None if self._closed or self.outage is not None else self.preferred
 
     def check(self) -> None:
-        """Raise what a call would fail with now."""
+        """Raise if the pool is closed or the server is unavailable."""
         if self._closed:
             raise closed_error()
         if self.outage is not None:
             raise self._error_of(self.outage)
 
     def adopt(self, connection: Connection) -> None:
-        """Take over a connection that was opened elsewhere. A server that was away is back."""
+        """Add a connection that was opened elsewhere to the pool, ending any outage."""
         if self._closed:
             connection.close()
             return
@@ -108,7 +108,8 @@ class Pool:
             self.outage = None
             AWAY.set(0.0)
             logger.info(
-                "PostgreSQL is back", extra={"server": connection.where, "away_seconds": seconds}
+                "PostgreSQL is available again",
+                extra={"server": connection.where, "away_seconds": seconds},
             )
         self._settle_on(connection)
         self._put(connection)
@@ -116,11 +117,11 @@ class Pool:
     # --- One connection --------------------------------------------------------------------------
 
     async def take(self, mode: Mode | None, deadline: float) -> Connection:
-        """A connection that looks alive; :meth:`give_back` returns it.
+        """Take a live connection from the pool; return it with :meth:`release`.
 
         Raises:
-          DatabaseAwayError: the server is away; at once if that is known.
-          DatabaseLimitError: none became free until *deadline* (Trio's clock), or too many wait.
+          DatabaseAwayError: the server is unavailable.
+          DatabaseLimitError: none became free by *deadline* (Trio time), or the queue is full.
           DatabaseError: as :func:`~novacron.database.postgresql.dial.dial`.
         """
         self.check()
@@ -144,7 +145,7 @@ class Pool:
             self._put(connection)
         else:
             connection.close()
-            # Calls that wait for a connection in use may have to open one after all.
+            # Callers waiting for this connection may now have to open a new one.
             self._returned.unpark_all()
         if self._closed and not self.used:
             self._unused.set()
@@ -158,7 +159,7 @@ class Pool:
     def _take_idle(self, mode: Mode | None) -> Connection | None:
         idle = self._idle
         while idle:
-            # The latest first: what is not needed becomes old.
+            # Most recently used first, so that surplus connections age out.
             place = len(idle) - 1
             if idle[place].mode != mode:
                 place = next((n for n, each in enumerate(idle) if each.mode == mode), place)
@@ -169,8 +170,8 @@ class Pool:
         return None
 
     async def _open_or_wait(self, mode: Mode | None, deadline: float) -> Connection:
-        """A new connection, or the next free one if the server refuses new ones: it is full, or the
-        password was changed there first."""
+        """Open a connection, or wait for an idle one if the server refuses new connections. That
+        happens if it is full or the password was changed there first."""
         while True:
             now = trio.current_time()
             if self.refusal is None or not self.connections or now >= self.dial_after:
@@ -194,8 +195,7 @@ class Pool:
                 raise _again(self.refusal)
 
     def _is_refusal(self, error: NovaCronError) -> bool:
-        """Whether the open connections still work after *error*. If the server has become read-only,
-        each of them finds out with its next change."""
+        """Return whether *error* only prevents new connections, while open ones still work."""
         return bool(self.connections) and not isinstance(
             error, DatabaseAwayError | DatabaseStaleError | DatabaseLimitError
         )
@@ -208,7 +208,7 @@ class Pool:
                 self.note_failure(error)
                 raise
             except NovaCronError as error:
-                # A secret cannot be read: callers know errors of the database only.
+                # A secret is unreadable; callers expect only database errors.
                 self.note_failure(error)
                 raise DatabaseCredentialsError(
                     error.what, why=error.why, remedy=error.remedy, key=error.key
@@ -220,13 +220,13 @@ class Pool:
                 raise closed_error()
             return connection
         assert scope.cancelled_caught
-        raise busy_error("a new connection was not open in time", "database.query_timeout")
+        raise busy_error("timed out opening a connection", "database.query_timeout")
 
     async def _wait(self, acquire: Callable[[], Awaitable[None]], deadline: float) -> None:
         """Wait for *acquire* in a bounded queue. An outage ends the wait at once."""
         key = "database.postgresql.pool_max"
         if self.waiting >= MAX_WAITING:
-            raise busy_error(f"{MAX_WAITING} calls wait for a connection already", key)
+            raise busy_error(f"{MAX_WAITING} calls are already waiting for a connection", key)
         self.waiting += 1
         WAITING.set(self.waiting)
         seconds = deadline - trio.current_time()
@@ -246,7 +246,7 @@ class Pool:
     # --- The server ------------------------------------------------------------------------------
 
     def note_read_only(self, connection: Connection) -> None:
-        """The server of *connection* takes no changes any more: its connections are of no use."""
+        """Close *connection* and the idle connections to its server, which has become read-only."""
         if self.preferred == connection.endpoint:
             self.preferred = None
         connection.close()
@@ -255,8 +255,8 @@ class Pool:
             other.close()
 
     def _settle_on(self, connection: Connection) -> None:
-        """Prefer the server of *connection*, and close the connections to any that it has replaced:
-        their changes must not be acknowledged if that server answers after all."""
+        """Prefer the server of *connection*, and close connections to primaries that it supersedes.
+        Writes to those must not be acknowledged, even if they respond."""
         self.preferred = connection.endpoint
         if connection.timeline is None:
             return
@@ -265,7 +265,7 @@ class Pool:
                 other.close()
 
     def note_failure(self, error: NovaCronError) -> None:
-        """The server could not be reached for *error*."""
+        """Record a connection failure, as a refusal or as an outage."""
         if self._is_refusal(error):
             if self.refusal is None:
                 logger.warning(
@@ -282,14 +282,14 @@ class Pool:
             self.refusal = None
             AWAY.set(1.0)
             logger.warning(
-                "PostgreSQL is away; it is looked for in the background",
+                "PostgreSQL is unavailable; reconnecting in the background",
                 extra={"server": self.server, "why": str(error)},
             )
             self._abandon()
             self.lost.set()
 
     def _abandon(self) -> None:
-        """End everything that waits for the server."""
+        """Close all connections and cancel all waiting calls."""
         for connection in (*self._idle, *self.used):
             connection.close()
         self._idle.clear()
@@ -318,7 +318,7 @@ class Pool:
                 connection.close()
 
     async def close(self, grace: float) -> None:
-        """Give running statements *grace* seconds, then end them."""
+        """Close the pool, giving running statements *grace* seconds to finish."""
         self._closed = True
         for scope in self._waiters:
             scope.cancel()
@@ -332,5 +332,5 @@ class Pool:
 
 
 def _again(error: NovaCronError, more: str = "") -> NovaCronError:
-    """A new one each time: an exception that is raised twice keeps both tracebacks."""
+    """Return a copy of *error*, since re-raising an exception accumulates tracebacks."""
     return type(error)(error.what, why=f"{error.why}{more}", remedy=error.remedy, key=error.key)

@@ -1,8 +1,7 @@
-"""Reads revision and owner of a PostgreSQL database, for the boot and for the commands.
+"""Reads the schema revision and owning cluster of a PostgreSQL database.
 
-A database belongs to a *cluster*, named by the first authority its nodes have trusted: the SHA-256 of
-that authority's public key. Its certificate may be renewed and its key replaced; the name stays, so that
-in the middle of that no node takes the database for another cluster's.
+A cluster is identified by the SHA-256 of its first CA's public key. That id survives CA renewal and
+key rotation, so no node mistakes the database for another cluster's meanwhile.
 """
 
 from __future__ import annotations
@@ -20,11 +19,11 @@ from novacron.database.store import (
 )
 
 Query = Callable[[str], Row]
-"""Gives the one row of a statement. A command asks the server; a boot has sent :data:`BOOT_QUERIES`
-ahead in one round trip, and looks the row up."""
+"""Returns a statement's single row: from the server, or at boot from :data:`BOOT_QUERIES`' results.
+"""
 
 _TABLES = (
-    # Not views, nor what belongs to extensions: those are in every administrator's template.
+    # Exclude views and extension tables, which a template database may contain.
     "SELECT ARRAY(SELECT relname::text FROM pg_class c"
     " WHERE relnamespace = current_schema()::regnamespace AND relkind IN ('r', 'p')"
     " AND NOT relispartition AND NOT EXISTS (SELECT 1 FROM pg_depend"
@@ -36,7 +35,7 @@ _PRESENT = (
 )
 _REVISION = "SELECT count(*), min(version_num::text) FROM alembic_version"
 _OWNER = (
-    # The number's bits: its text depends on the session, and a checksum must not.
+    # Read the float's bits: its text form depends on the session, and the checksum must not.
     "SELECT authority, float8send(created), seal"
     " FROM (SELECT 1 AS slot) AS place LEFT JOIN cluster_identity USING (slot)"
 )
@@ -50,14 +49,14 @@ def table_names(query: Query) -> list[str]:
 
 
 def refuse_foreign(query: Query, place: str) -> None:
-    """Raise DatabaseSchemaError if there are tables, and none with a revision."""
+    """Raise DatabaseSchemaError if the database has tables but no Alembic revision table."""
     names = table_names(query)
     if names and "alembic_version" not in names:
-        raise _foreign(place, "it holds other tables: " + ", ".join(names[:3]))
+        raise _foreign(place, "the database contains other tables: " + ", ".join(names[:3]))
 
 
 def read_revision(query: Query, place: str) -> str | None:
-    """The revision of the schema; None if the database is empty. *place* names it in messages.
+    """Return the schema revision, or None for an empty database. *place* names it in errors.
 
     Raises:
       DatabaseSchemaError: newer than this code, or another program's.
@@ -70,37 +69,36 @@ def read_revision(query: Query, place: str) -> str | None:
     count, revision = query(_REVISION)
     if not any(ours):
         if count or len(table_names(query)) > 1:
-            raise _foreign(place, "its alembic_version is another program's")
-        # Made by Alembic before it ran a migration, and then interrupted.
+            raise _foreign(place, "the alembic_version table belongs to another program")
+        # Alembic created its table and was interrupted before the first migration.
         return None
     if count != 1 or not revision.isascii() or not revision.isdigit():
         raise _damaged(place, "the schema's version is unreadable")
     known = revisions()
     if revision not in known:
         raise DatabaseSchemaError(
-            f"{place} is newer than this NovaCron",
-            why=f"its schema is version {revision}, this NovaCron knows up to {known[-1]}",
-            remedy="use the NovaCron that migrated it or a later one, or restore a backup from "
-            "before the upgrade",
+            f"{place} is newer than this NovaCron release",
+            why=f"the schema is version {revision}, but this release supports up to {known[-1]}",
+            remedy="use the release that migrated the database or a later one, or restore a backup from before the upgrade",
             key="database.postgresql.name",
         )
     return str(revision)
 
 
 def read_authority(query: Query, place: str) -> str | None:
-    """The cluster that owns the database, if any. Raises DatabaseCorruptError for a broken seal."""
+    """Return the id of the cluster that owns the database, if any, verifying its checksum."""
     if not query(_PRESENT)[1]:
         return None
     authority, created, sealed = query(_OWNER)
     if authority is None:
         return None
     if sealed != seal(authority, *struct.unpack("!d", created)):
-        raise _damaged(place, "the record of its owner does not match its seal")
+        raise _damaged(place, "the owner record's checksum does not match")
     return str(authority)
 
 
 def is_ready(query: Query, ours: tuple[str, ...], where: str) -> bool:
-    """Whether a node can use the database as it is; if not, it has to be migrated or claimed.
+    """Return whether the database is usable as is, without being migrated or claimed.
 
     Raises:
       DatabaseError: it is read-only, damaged, newer than this code, or not this cluster's.
@@ -115,25 +113,19 @@ def is_ready(query: Query, ours: tuple[str, ...], where: str) -> bool:
         try:
             query(_PROBES)
         except DatabaseInvalidError as error:
-            raise _damaged(place, "a table of it is gone or has other columns") from error
+            raise _damaged(place, "a table is missing or has different columns") from error
     return newest and authority is not None
 
 
 def check_authority(authority: str | None, ours: tuple[str, ...], place: str) -> None:
-    """Refuse the database of another cluster: two clusters with one state would both act on it.
+    """Raise DatabaseSchemaError if the database's owner *authority* is another cluster.
 
-    Args:
-      authority: what the database says; None: nobody's yet.
-      ours: this cluster's name, then the authorities it has now or had once.
-
-    Raises:
-      DatabaseSchemaError: it belongs to another authority.
+    *cluster_hashes* is this cluster's id followed by its current and former CAs.
     """
     if authority is not None and authority not in ours:
         raise DatabaseSchemaError(
             f"{place} belongs to another cluster",
-            why=f"it was made by nodes of the authority {authority}, this node trusts "
-            f"{', '.join(ours)}",
+            why=f"the database was created by nodes of the CA {authority}, but this node trusts {', '.join(ours)}",
             remedy="give this cluster its own database.postgresql.name, or have this node join "
             "the cluster the database belongs to",
             key="database.postgresql.name",
@@ -151,7 +143,7 @@ def _foreign(place: str, why: str) -> DatabaseSchemaError:
 
 def _damaged(place: str, why: str) -> DatabaseCorruptError:
     return DatabaseCorruptError(
-        f"{place} is damaged",
+        f"{place} is corrupt",
         why=why,
         remedy="restore a backup (novacron database restore), see the runbook database-away",
         key="database.postgresql.name",

@@ -1,9 +1,8 @@
-"""A blocking connection to PostgreSQL, for commands and migrations, that gives up on a dead server.
+"""A blocking PostgreSQL connection for commands and migrations that detects a dead server.
 
-A command may run statements that take long for good reason, so no time limit fits them all. What
-must not happen is to wait for a server that is gone. So where nothing has come for a while, a second
-connection is tried: a server that takes it, or refuses it, is there, and is waited for; one that
-does not answer is given up, and the first connection with it.
+Their statements may legitimately run long, so there is no fixed timeout. After a period of silence
+a second connection is attempted. If the server accepts or refuses it, the wait continues; if it
+does not respond, the first connection is aborted.
 """
 
 from __future__ import annotations
@@ -49,24 +48,21 @@ from novacron.database.store import (
 from novacron.errors import DatabaseError
 
 LEAST_TIMEOUT: Final = 2.0
-"""Seconds; the driver takes no shorter one for a connection."""
+"""The driver's minimum."""
 
 
 class Session:
-    """An open connection; a transaction begins where :meth:`begin` says so.
-
-    Use it in ``with``: it is closed at the end, and what was not committed is undone.
-    """
+    """A blocking connection in autocommit mode. Closing it rolls back any open transaction."""
 
     def __init__(self, target: Target, endpoint: Endpoint, silence: float) -> None:
-        """Connect. After *silence* seconds without a sign of life the server is probed."""
+        """Connect. The server is probed after *silence_seconds* without a response."""
         self.target = target
         self.where = endpoint.address
         self.raw = _connect(target, endpoint)
         self._watch = Watchdog(self.raw, lambda: _connect(target, endpoint).close(), silence)
 
     def fetch(self, statement: str, parameters: tuple[Any, ...] = ()) -> list[tuple[Any, ...]]:
-        """All rows of a statement."""
+        """Run a statement and return all its rows."""
         with self.guarded():
             return self.raw.execute(statement.encode(), parameters or None).fetchall()
 
@@ -74,12 +70,12 @@ class Session:
         return self.fetch(statement)[0]
 
     def one(self, statement: str, parameters: tuple[Any, ...] = ()) -> Any:
-        """The first column of the first row, or None."""
+        """Run a statement and return the first column of its first row, or None."""
         rows = self.fetch(statement, parameters)
         return rows[0][0] if rows else None
 
     def execute(self, statement: str, parameters: tuple[Any, ...] = ()) -> int:
-        """Run a statement; the number of rows it changed."""
+        """Run a statement and return the number of rows that it changed."""
         with self.guarded():
             return self.raw.execute(statement.encode(), parameters or None).rowcount
 
@@ -92,7 +88,7 @@ class Session:
         self.execute(f"SET LOCAL lock_timeout = {milliseconds(seconds)}")
 
     def commit(self) -> None:
-        """Raises DatabaseOutcomeUnknownError if the connection is lost meanwhile."""
+        """Commit; raise DatabaseOutcomeUnknownError if the connection is lost meanwhile."""
         try:
             with self.guarded():
                 self.raw.commit()
@@ -103,8 +99,8 @@ class Session:
 
     @contextmanager
     def guarded(self) -> Iterator[Watchdog]:
-        """For the use of :attr:`raw` itself: the server is watched and its errors are mapped. Tell
-        the watch of every sign of life with :meth:`Watchdog.alive`."""
+        """Guard direct use of :attr:`raw`: detect a dead server and convert driver errors. Call
+        :meth:`Watchdog.note_activity` whenever the server responds."""
         try:
             with self._watch as watch:
                 yield watch
@@ -134,10 +130,9 @@ class Session:
 
 
 class Watchdog:
-    """Cuts the connection of a caller who waits for a server that is gone.
+    """A thread that aborts a connection whose server has stopped responding.
 
-    A thread that sleeps while nobody waits. To cut is to shut the socket down: the caller's own
-    thread then finds it closed, and alone touches the connection.
+    It only shuts the socket down, so the caller's thread remains the connection's sole user.
     """
 
     def __init__(
@@ -152,10 +147,10 @@ class Watchdog:
         self._changed = threading.Condition()
         self._thread: threading.Thread | None = None
         self.failure: DatabaseError | None = None
-        """Why the connection was cut."""
+        """Why the connection was aborted."""
 
     def alive(self) -> None:
-        """The server has just said something. As cheap as a clock."""
+        """Record that the server has just responded. Costs only a clock read."""
         self._last = time.monotonic()
 
     def close(self) -> None:
@@ -210,16 +205,10 @@ class Watchdog:
 
 
 def open_session(target: Target, silence: float, *, changing: bool) -> Session:
-    """Connect to the first server that takes changes; without *changing* to the first that answers. In
-    either case not to one that takes changes though another was promoted in its place: so all of them
-    are asked.
+    """Open a blocking session to the first server that is not a superseded primary.
 
-    Args:
-      silence: see :class:`Session`.
-
-    Raises:
-      DatabaseReadOnlyError: with *changing*: servers answer, and none takes changes.
-      DatabaseError: no server could be reached; says why.
+    With *writable*, standbys are skipped, and DatabaseReadOnlyError is raised if no reachable
+    server is writable. Raises DatabaseError if none is reachable.
     """
     failures: list[DatabaseError] = []
     found: list[Session] = []
@@ -239,7 +228,7 @@ def open_session(target: Target, silence: float, *, changing: bool) -> Session:
     if chosen is not None:
         return chosen
     for failure in failures:
-        # Says more than a second server that is down.
+        # More useful than the error of another server that is down.
         if isinstance(failure, DatabaseReadOnlyError):
             raise failure
     if isinstance(failures[0], DatabaseTlsError):
@@ -255,12 +244,12 @@ def _first_that_was_not_replaced(sessions: list[Session]) -> Session | None:
         try:
             timelines[session] = read_timeline(session.row(TIMELINE))
         except DatabaseError:
-            # It does not say, or has just gone, which its first use will tell.
+            # The timeline is unavailable; if the server has failed, its first use will show that.
             timelines[session] = None
     for session, timeline in timelines.items():
         if timeline is None or not any(timeline.is_older(other) for other in timelines.values()):
             return session
-    raise AssertionError("the newest is not older than any")
+    raise AssertionError("no session has the newest timeline")
 
 
 def _connect(target: Target, endpoint: Endpoint) -> psycopg.Connection[Any]:
@@ -279,8 +268,8 @@ def _connect(target: Target, endpoint: Endpoint) -> psycopg.Connection[Any]:
         raise away(endpoint.address, NO_NAME) from error
     except psycopg.Error as error:
         if isinstance(error, psycopg.errors.ConnectionTimeout):
-            raise away(endpoint.address, f"it did not answer within {timeout:g} s") from None
-        # The driver's own exception holds the connection string; the password is in it.
+            raise away(endpoint.address, f"timed out after {timeout:g} s") from None
+        # Not chained: the driver's exception contains the connection string with the password.
         used = error.pgconn is not None and error.pgconn.used_password
         raise map_failed_login(
             str(error), endpoint.address, user=target.settings.user, used_password=used
@@ -288,8 +277,8 @@ def _connect(target: Target, endpoint: Endpoint) -> psycopg.Connection[Any]:
 
 
 def _changes(target: Target) -> dict[str, str]:
-    """Settings that a command has other than a node. What takes long is watched instead, see above; and
-    a standby has no serializable transactions."""
+    """Return the session settings in which a command differs from a node. The watchdog replaces
+    timeouts, and a standby does not support serializable transactions."""
     return {
         "statement_timeout": "0",
         "idle_in_transaction_session_timeout": "0",
@@ -299,7 +288,7 @@ def _changes(target: Target) -> dict[str, str]:
 
 
 def _diagnose_tls(target: Target) -> None:
-    """The node's own way to connect finds out more about a certificate; raises its error."""
+    """Connect as a node would, to raise a more detailed certificate error."""
 
     async def look() -> None:
         (await dial(target)).close()

@@ -1,11 +1,10 @@
-"""The store on PostgreSQL: a pool of connections, and one round trip for each statement.
+"""The PostgreSQL store: a connection pool, with one round trip per statement.
 
-* Changes run at isolation level SERIALIZABLE (Ports and Grittner, VLDB 2012). Where two cannot be
-  ordered, one of them fails, has changed nothing, and is repeated. A lock for all nodes would need no
-  repetition, but a node that stops while it holds the lock would stop the whole cluster.
-* Reads run at READ COMMITTED and read only: each sees one snapshot, and none makes a writer fail.
-* A read is repeated after a lost connection too. A change is not, since it may have been committed:
-  that is :class:`DatabaseOutcomeUnknownError`.
+* Writes run at SERIALIZABLE (Ports and Grittner, VLDB 2012) and are retried on conflict. A global
+  lock would avoid retries, but a node that stalls while holding it would stall the cluster.
+* Reads run at READ COMMITTED, read only: each sees one snapshot and never makes a writer fail.
+* After a lost connection, a read is retried. A write may have been committed, so it raises
+  :class:`DatabaseOutcomeUnknownError`.
 """
 
 from __future__ import annotations
@@ -47,13 +46,12 @@ from novacron.observe import Counter
 
 REPEATS = Counter(
     "novacron_database_repeats_total",
-    "Times that work was repeated after a conflict or a lost connection.",
+    "Statements retried after a conflict or a lost connection.",
     ("what",),
 )
 
 FIRST_PAUSE, LONGEST_PAUSE = 0.005, 0.25
-"""Seconds between two attempts of work that is repeated, doubled and varied by chance: those that
-met once must not meet again."""
+"""Exponential back-off with jitter, so that conflicting statements do not collide again."""
 
 
 class PostgresqlStore:
@@ -108,13 +106,12 @@ class PostgresqlStore:
     async def execute_for_row(
         self, sql: str, parameters: Parameters | None = None, *, within: float | None = None
     ) -> Row | None:
-        """Run one changing statement as :meth:`execute` does; the first row it returns."""
+        """Run a write like :meth:`execute`, and return the first row of its result."""
         answer = await self._run(self._writing, Step(bind(sql, parameters), 1, first=True), within)
         return answer.rows[0] if answer.rows else None
 
     async def check(self, *, within: float | None = None) -> list[str]:
-        """Pages whose checksum did not match when they were read, as far as the server keeps
-        checksums. Reading all of them is the server's own tool's work (``pg_amcheck``)."""
+        """Report page checksum failures that the server has seen; a full scan needs pg_amcheck."""
         row = await self.fetch_one(
             "SELECT checksum_failures FROM pg_stat_database WHERE datname = current_database()",
             within=within,
@@ -133,7 +130,7 @@ class PostgresqlStore:
             await self.pool.close(CLOSE_GRACE)
 
     async def _run(self, mode: Mode, step: Step, within: float | None) -> Answer:
-        """Run *step*, and repeat it while that is safe and ``retry_for`` allows."""
+        """Run *step*, retrying while that is safe and ``retry_for`` allows."""
         self.pool.check()
         seconds = self.target.query_timeout if within is None else within
         if seconds > self.target.query_timeout:
@@ -167,7 +164,7 @@ class PostgresqlStore:
     async def _exchange(
         self, connection: Connection, step: Step, mode: Mode, deadline: float, within: float
     ) -> Answer:
-        """One attempt, with its failures mapped. *within*: the seconds allowed, for messages."""
+        """Run *step* once and convert its failures. *within* is the timeout for error messages."""
         where = connection.where
         try:
             answer = await connection.exchange([step], deadline, mode)

@@ -1,7 +1,7 @@
-"""The background task of a pool: reconnects after an outage, and notices a silent server.
+"""The pool's background task: reconnects after an outage and detects an unresponsive server.
 
-A server that is stopped, or behind a dead path, closes no connection. If a statement has had no sign of
-life for a while, the supervisor connects once more; if that fails, an outage begins.
+A frozen or unreachable server does not close its connections. If a statement gets no response for a
+while, the supervisor opens another connection; if that fails, an outage starts.
 """
 
 from __future__ import annotations
@@ -18,20 +18,18 @@ from novacron.database.postgresql.target import Endpoint
 from novacron.errors import NovaCronError
 
 FIRST_DELAY, LONGEST_DELAY = 0.1, 5.0
-"""Seconds between two attempts to find a server that is away; doubled each time. The longest is what
-a node may be behind when the server is back; ten thousand nodes make two thousand attempts a second
-of it, which a server that starts can bear."""
+"""Exponential back-off. The maximum bounds the recovery delay, and keeps ten thousand nodes to two
+thousand attempts per second, which a starting server can handle."""
 
 SILENT_AFTER = 1.0
-"""Seconds without a sign of life after which the supervisor looks whether the server still answers.
-Longer statements are rare, and the look costs them nothing."""
+"""Silence after which the server is probed. Long statements are rare and are not affected."""
 
 LOOK_AGAIN_AFTER = 10.0
-"""Seconds after which a server that did answer is looked at again for the same statement."""
+"""Between probes during the same statement."""
 
 
 async def supervise(pool: Pool) -> None:
-    """Look after *pool* until cancelled."""
+    """Reconnect, trim and refill *pool*, and probe a silent server, until cancelled."""
     probed: dict[Connection, float] = {}
     while True:
         with trio.move_on_after(TICK):
@@ -51,7 +49,7 @@ async def supervise(pool: Pool) -> None:
         silent = any(now - at > SILENT_AFTER and each not in probed for each, at in busy.items())
         if silent:
             probed = dict.fromkeys(busy, now)
-        # Refilling is also how a node without calls notices an outage.
+        # Refilling also lets an idle node detect an outage.
         short = pool.connections < pool.target.settings.pool_min
         refused = pool.refusal is not None and now - pool.dial_after > LONGEST_DELAY
         if silent or short or refused:
@@ -72,7 +70,7 @@ async def _probe(pool: Pool, preferred: Endpoint | None) -> None:
 
 
 def pauses_between_attempts() -> Iterator[float]:
-    """Seconds to wait before each attempt to find a server that is away."""
+    """Yield the seconds to wait before each reconnection attempt, with back-off and jitter."""
     delay = FIRST_DELAY
     while True:
         yield delay * random.uniform(0.75, 1.25)

@@ -1,8 +1,7 @@
 """The configured servers, and libpq's connection parameters for them, secrets included.
 
-Everything libpq would otherwise take from the environment or the user's files is set here: a node
-connects to what its configuration says, and to nothing that ``PGHOST`` or ``~/.pgpass`` say.
-Parameters: https://www.postgresql.org/docs/15/libpq-connect.html.
+Everything that libpq would take from the environment or the user's files is set here, so ``PGHOST``
+and ``~/.pgpass`` have no effect. Parameters: https://www.postgresql.org/docs/15/libpq-connect.html.
 """
 
 from __future__ import annotations
@@ -25,18 +24,16 @@ KEY = "database.postgresql"
 DEFAULT_PORT = 5432
 
 KEEPALIVE_SECONDS = 10
-"""Silence after which the kernel asks whether the server's machine is there; three answers missing,
-three seconds apart, and the connection is gone."""
+"""Idle time before TCP keepalives; three missed probes, 3 s apart, drop the connection."""
 UNACKNOWLEDGED_MILLISECONDS = 10_000
-"""Time the kernel keeps trying to deliver what was sent (``TCP_USER_TIMEOUT``). A server's machine
-that lost its power is noticed after this and not after the kernel's quarter of an hour."""
+"""Detects a server host that lost power, instead of waiting the kernel's default 15 minutes."""
 
 _BESIDE = ("PGSERVICE", "PGSERVICEFILE", "PGSYSCONFDIR", "PGDATESTYLE", "PGTZ", "PGGEQO")
-"""Variables that libpq reads whatever its connection string says."""
+"""Variables that libpq reads regardless of the connection string."""
 
 
 class Endpoint(Record):
-    """One server as the configuration names it."""
+    """The address of one configured server."""
 
     host: str
     """Name, address, or the absolute directory of a Unix socket."""
@@ -48,7 +45,7 @@ class Endpoint(Record):
 
     @property
     def is_local(self) -> bool:
-        """Whether traffic to it stays on this machine."""
+        """Whether the server is on this host."""
         return self.is_socket or is_loopback(self.host)
 
     @property
@@ -59,13 +56,9 @@ class Endpoint(Record):
 
 
 def parse_endpoint(text: str) -> Endpoint:
-    """``host:port``, ``[address]:port``, ``host`` or ``/directory`` (``/directory:port``).
-
-    Raises:
-      DatabaseInvalidError: it is none of these.
-    """
+    """Parse ``host[:port]`` or ``/directory[:port]``; raise DatabaseInvalidError if invalid."""
     host, _, port = text.rpartition(":")
-    # Also where an IPv6 address has no brackets, the last colon is the port's.
+    # For an IPv6 address without brackets, the last colon separates the port.
     written = f"[{host}]:{port}" if ":" in host and "[" not in host else text
     try:
         if text.startswith("/") and ("[" in text or "]" in text):
@@ -73,24 +66,18 @@ def parse_endpoint(text: str) -> Endpoint:
         return Endpoint(*split_address(written, default_port=DEFAULT_PORT))
     except ValueError as error:
         raise DatabaseInvalidError(
-            f"{text!r} names no PostgreSQL server",
-            why="it is neither host:port nor the absolute directory of a Unix socket",
-            remedy="write for example db1.example.org:5432",
+            f"invalid PostgreSQL server address {text!r}",
+            why="expected host:port or the absolute directory of a Unix socket",
+            remedy="use a value such as db1.example.org:5432",
             key=f"{KEY}.hosts",
         ) from error
 
 
 class Target:
-    """The servers of one database.
+    """The configured servers of one database. Raises DatabaseInvalidError for invalid settings.
 
-    Args:
-      settings: ``database.postgresql``.
-      query_timeout: seconds the server lets one statement run; a statement's own deadline may be
-        shorter, and is then this node's to keep.
-      timelines: what is known of the servers from before.
-
-    Raises:
-      DatabaseInvalidError: the settings contradict each other; the message names the key.
+    *query_timeout* is the server-side statement timeout in seconds; the node enforces shorter
+    deadlines itself. *timelines* carries over what is already known about the servers.
     """
 
     def __init__(
@@ -114,23 +101,22 @@ class Target:
             for endpoint in self.endpoints:
                 if not endpoint.is_local:
                     raise DatabaseInvalidError(
-                        f"refusing to talk to {endpoint.address} in the clear",
-                        why=f"{KEY}.tls is off, and that is another machine",
-                        remedy=f"set {KEY}.tls to verify-full and {KEY}.ca_certificate, or allow "
-                        f"it with {KEY}.plaintext",
+                        f"refusing to connect to {endpoint.address} without TLS",
+                        why=f"{KEY}.tls is off, and the server is on another host",
+                        remedy=f"set {KEY}.tls to verify-full and set {KEY}.ca_certificate, or allow unencrypted connections with {KEY}.plaintext",
                         key=f"{KEY}.tls",
                     )
         if (settings.certificate is None) != (settings.private_key is None):
             missing = "private_key" if settings.private_key is None else "certificate"
             raise DatabaseInvalidError(
-                "a certificate for PostgreSQL needs its private key",
+                "the PostgreSQL client certificate and private key must be set together",
                 why=f"{KEY}.{missing} is not set",
                 remedy="set both or neither",
                 key=f"{KEY}.{missing}",
             )
         if settings.pool_min > settings.pool_max:
             raise DatabaseInvalidError(
-                "the pool of PostgreSQL connections cannot be kept",
+                "invalid PostgreSQL connection pool size",
                 why=f"{KEY}.pool_min ({settings.pool_min}) is more than pool_max "
                 f"({settings.pool_max})",
                 remedy="lower pool_min or raise pool_max",
@@ -138,8 +124,7 @@ class Target:
             )
 
     def _forget_environment(self) -> None:
-        """Have libpq find none of its variables: no string overrides all of them. One that holds a
-        secret of the settings stays, and what it holds is in the string."""
+        """Unset libpq's environment variables, except those that a secret reference names."""
         secrets = (self.settings.password, self.settings.private_key)
         named = (option.envvar for option in pq.Conninfo.get_defaults() if option.envvar)
         for name in (*_BESIDE, *(variable.decode() for variable in named)):
@@ -154,7 +139,7 @@ class Target:
         """libpq's parameters for one attempt, secrets included. Blocks on the files of secrets.
 
         Args:
-          address: of :attr:`Endpoint.host`, looked up already; libpq would block for that.
+          address: the resolved :attr:`Endpoint.host`; libpq's own lookup would block.
 
         Raises:
           SecretReferenceError: a secret cannot be read.
@@ -169,12 +154,12 @@ class Target:
             "options": self._options(),
             "client_encoding": "UTF8",
             "application_name": "novacron",
-            # No such file can be: libpq warns of a device.
+            # A path that cannot exist; libpq warns if given /dev/null itself.
             "passfile": f"{os.devnull}/none",
             "gssencmode": "disable",
             "target_session_attrs": "any",
             "load_balance_hosts": "disable",
-            # This node keeps the deadline itself.
+            # The node enforces the timeout itself.
             "connect_timeout": "0",
             "keepalives": "1",
             "keepalives_idle": str(KEEPALIVE_SECONDS),
@@ -189,7 +174,7 @@ class Target:
             found["password"] = secret.strip(b"\r\n").decode("utf-8", "surrogateescape")
         if endpoint.is_socket or settings.tls == "off":
             found["sslmode"] = "disable"
-            # Otherwise a client looks for a certificate even where there is no TLS.
+            # Otherwise libpq looks for a client certificate even without TLS.
             found["sslcertmode"] = "disable"
         else:
             found |= self._tls()
@@ -197,28 +182,28 @@ class Target:
 
     @property
     def pinned(self) -> dict[str, str]:
-        """The settings of a session that the code relies on, as the server writes them."""
+        """The session settings that the code relies on, formatted as the server reports them."""
         return {
             "default_transaction_isolation": "serializable",
             "statement_timeout": duration(self.query_timeout),
-            # A node that froze inside a transaction must not hold its locks for ever.
+            # A node that freezes inside a transaction must not hold its locks forever.
             "idle_in_transaction_session_timeout": duration(max(60.0, 2 * self.query_timeout)),
-            # A statement whose caller died goes on to no purpose otherwise.
+            # Aborts a statement whose client has died.
             "client_connection_check_interval": "2s",
             # A commit that no standby confirmed is reported as a warning.
             "client_min_messages": "warning",
-            # With fewer, numbers come back as others than were written.
+            # With fewer digits, floats do not round-trip.
             "extra_float_digits": "1",
             "TimeZone": "UTC",
         }
 
     def _options(self) -> str:
-        """Session settings travel with the first packet, so that they cost no round trip."""
+        """Return the session settings for the startup packet, where they cost no round trip."""
         return options(
             {
                 **self.pinned,
-                # A node that lost its power must not hold its locks for the two hours that are the
-                # kernel's default. No effect on a Unix socket.
+                # A node that lost power must not hold its locks for the kernel's default of two
+                # hours. No effect on a Unix socket.
                 "tcp_keepalives_idle": str(KEEPALIVE_SECONDS),
                 "tcp_keepalives_interval": "3",
                 "tcp_keepalives_count": "3",
@@ -237,9 +222,8 @@ class Target:
         if settings.ca_certificate is None:
             if settings.tls == "verify-ca":
                 raise DatabaseInvalidError(
-                    "any certificate would do for PostgreSQL",
-                    why=f"{KEY}.tls is verify-ca and {KEY}.ca_certificate is not set: everyone "
-                    "can have a certificate of an authority the system trusts",
+                    "the TLS settings for PostgreSQL would accept any server",
+                    why=f"{KEY}.tls is verify-ca and {KEY}.ca_certificate is not set: anyone can get a certificate from a CA that the system trusts",
                     remedy="set ca_certificate, or tls to verify-full",
                     key=f"{KEY}.ca_certificate",
                 )
@@ -247,18 +231,18 @@ class Target:
         if settings.certificate is not None and settings.private_key is not None:
             found["sslcert"] = _existing(settings.certificate, "certificate")
             found["sslkey"] = self._private_key(settings.private_key)
-            # Without one the TLS library asks for a passphrase on the terminal, and everything waits
-            # for the answer. Keys of a node have none; this is as wrong as any.
+            # A dummy passphrase: without one, the TLS library would block on a terminal prompt. A
+            # node's keys are not encrypted.
             found["sslpassword"] = "none"
         return found
 
     def _private_key(self, reference: str) -> str:
-        """A path that libpq takes: it wants a file, private to this user."""
+        """Return a path to the private key, as libpq requires a file private to this user."""
         if reference.startswith("file:"):
-            # Checked as every secret is; then libpq reads it itself.
+            # Validated like any secret; libpq then reads the file itself.
             read_secret(reference, key=f"{KEY}.private_key")
             return str(secret_path(reference, key=f"{KEY}.private_key"))
-        # From the environment, or a credential whose mode libpq does not like: in memory only.
+        # A variable, or a credential whose mode libpq rejects: pass it in an in-memory file.
         secret = read_secret(reference, key=f"{KEY}.private_key")
         self.close()
         self._key_descriptor = memfd_create("novacron-postgresql-key")
@@ -267,19 +251,19 @@ class Target:
         return f"/proc/self/fd/{self._key_descriptor}"
 
     def close(self) -> None:
-        """Forget the copy of the private key, if there is one. Harmless when repeated."""
+        """Close the in-memory copy of the private key, if any. Idempotent."""
         descriptor, self._key_descriptor = self._key_descriptor, None
         if descriptor is not None:
             os.close(descriptor)
 
 
 def milliseconds(seconds: float) -> int:
-    """As the server's settings count; 0 would mean no limit."""
+    """Convert seconds to a server timeout in milliseconds, at least 1, since 0 means no limit."""
     return max(1, min(int(seconds * 1000), 2**31 - 1))
 
 
 def duration(seconds: float) -> str:
-    """A time limit as the server writes it: in the largest unit that it is a whole number of."""
+    """Format a timeout as PostgreSQL does, in the largest unit that divides it evenly."""
     count = milliseconds(seconds)
     for unit, size in (("d", 86_400_000), ("h", 3_600_000), ("min", 60_000), ("s", 1000)):
         if count % size == 0:
@@ -288,12 +272,12 @@ def duration(seconds: float) -> str:
 
 
 def options(settings: Mapping[str, str]) -> str:
-    """libpq's parameter of that name, for *settings* of a session."""
+    """Format session *settings* as libpq's ``options`` parameter."""
     return " ".join(f"-c {name}=" + value.replace(" ", "\\ ") for name, value in settings.items())
 
 
 def conninfo(parameters: Mapping[str, str]) -> bytes:
-    """A libpq connection string."""
+    """Format *parameters* as a libpq connection string."""
     quoted = (
         (name, value.replace("\\", "\\\\").replace("'", "\\'"))
         for name, value in parameters.items()
@@ -304,8 +288,7 @@ def conninfo(parameters: Mapping[str, str]) -> bytes:
 
 
 def _system_authorities() -> str:
-    """The TLS library that comes with the driver was built elsewhere and looks elsewhere, so it is
-    told where this system keeps them."""
+    """Return the system's CA bundle, which the driver's bundled TLS library would not find."""
     import ssl
 
     default = ssl.get_default_verify_paths().cafile or ""
@@ -319,8 +302,8 @@ def _existing(path: str | None, key: str) -> str:
     if path is not None and not Path(path).is_file():
         raise DatabaseUnavailableError(
             f"cannot read {path}",
-            why="it is no file" if Path(path).exists() else "there is no such file",
-            remedy="put it there, or correct the path",
+            why="not a regular file" if Path(path).exists() else "no such file",
+            remedy="create the file, or correct the path",
             key=f"{KEY}.{key}",
         )
     return path or ""

@@ -1,14 +1,12 @@
-"""Timelines, which tell the current primary from one that was replaced.
+"""Timelines, which distinguish the current primary from a superseded one.
 
-A promotion begins a new *timeline*, numbered one higher, of the same *system*: the servers that are
-copies of one another share its identifier. A primary that was replaced and comes back as it was still
-takes changes, and whatever is written to it is lost when it is made a standby again. PostgreSQL leaves
-it to others to keep it down ("fencing"); where they fail, its timeline gives it away.
+A promotion starts a new, higher timeline of the same system identifier. A superseded primary that
+comes back unfenced still accepts writes, which are lost when it becomes a standby.
 
-This node remembers the newest timeline it has used, and uses none that is older. Only in memory: a
-server that was brought back on purpose, from an older copy, is taken after a restart of the node, and
-not after a hunt for files on every host. A node that has just started knows nothing and looks at all
-servers it is told of instead, see :func:`~novacron.database.postgresql.dial.dial`.
+The node remembers the newest timeline that it has used and rejects older ones. This is only in
+memory, so a node restart accepts a server that was deliberately restored from an older copy. A
+newly started node compares all configured servers; see
+:func:`~novacron.database.postgresql.dial.dial`.
 
 Timelines: https://www.postgresql.org/docs/15/continuous-archiving.html#BACKUP-TIMELINES.
 """
@@ -18,8 +16,8 @@ from __future__ import annotations
 from novacron.database.store import DatabaseStaleError, Row
 from novacron.record import Record
 
-# The first eight digits of a log file's name are its timeline; the control file, which has a function
-# that says so in words, learns of a promotion some seconds late. Everybody may call these.
+# The first eight digits of a WAL file's name are its timeline; the control file shows a promotion
+# only some seconds later. These functions need no privileges.
 TIMELINE = (
     "SELECT (pg_control_system()).system_identifier, CASE WHEN NOT pg_is_in_recovery() THEN"
     " ('x' || substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8))::bit(32)::bigint END,"
@@ -33,22 +31,21 @@ class Timeline(Record):
     system: int
     number: int
     started: float
-    """When the server was started, in seconds since the epoch, to the microsecond: by this it is known
-    again under another name or address."""
+    """The server's start time in seconds since the epoch, which identifies it under any alias."""
 
     def is_older(self, other: Timeline | None) -> bool:
-        """Servers of different systems are neither."""
+        """Return whether this timeline precedes *other* in the same system."""
         return other is not None and self.system == other.system and self.number < other.number
 
     def is_beside(self, other: Timeline) -> bool:
-        """Whether it is another server, of which nothing says whether it is older or newer."""
+        """Return whether *other* is a different server on the same timeline."""
         return (self.system, self.number) == (other.system, other.number) and (
             self.started != other.started
         )
 
 
 def read_timeline(row: Row) -> Timeline | None:
-    """*row*: of :data:`TIMELINE`. None: it is a standby, or does not say."""
+    """Parse a :data:`TIMELINE` row; return None for a standby or a failed query."""
     if len(row) != 3 or row[1] is None:
         return None
     return Timeline(*row)
@@ -61,11 +58,7 @@ class TimelineGuard:
         self.newest: Timeline | None = None
 
     def check(self, found: Timeline | None, where: str) -> None:
-        """Remember *found*, that of the server *where*, which is to be used.
-
-        Raises:
-          DatabaseStaleError: a newer one was used already.
-        """
+        """Record the timeline of the server *where*; raise DatabaseStaleError if it is superseded."""
         if found is None:
             return
         if found.is_older(self.newest):
@@ -76,21 +69,18 @@ class TimelineGuard:
 
 def stale(where: str, found: Timeline, newest: Timeline) -> DatabaseStaleError:
     return DatabaseStaleError(
-        f"PostgreSQL at {where} was replaced and takes changes all the same",
-        why=f"it is on timeline {found.number}, and another server was promoted to timeline "
-        f"{newest.number}; what is written to the old one is lost",
-        remedy="stop it, then let it follow the new primary (pg_rewind); see the runbook "
-        "database-away. If it shall go on in the other's place, stop that one and restart this node",
+        f"PostgreSQL at {where} is a superseded primary that still accepts writes",
+        why=f"the server is on timeline {found.number}, but another was promoted to timeline {newest.number}; writes to the old primary would be lost",
+        remedy="stop the old primary and make it a standby of the new one (pg_rewind); see the runbook database-away. To use the old primary instead, stop the new one and restart this node",
         key="database.postgresql.hosts",
     )
 
 
 def beside(where: str, found: Timeline) -> DatabaseStaleError:
-    """For a server that takes changes beside the one in use and is no older."""
+    """Return the error for a second writable server on the same timeline."""
     return DatabaseStaleError(
-        f"PostgreSQL at {where} takes changes beside the one in use",
-        why=f"both are on timeline {found.number}, so neither is known to be the newer",
-        remedy="stop the one that is not to be the primary, then let it follow the other (pg_rewind); "
-        "see the runbook database-away",
+        f"PostgreSQL at {where} is writable in addition to the primary in use",
+        why=f"both are on timeline {found.number}, so neither is known to be newer",
+        remedy="stop the server that should not be the primary and make it a standby of the other (pg_rewind); see the runbook database-away",
         key="database.postgresql.hosts",
     )
