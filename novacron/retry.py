@@ -30,8 +30,7 @@ class RetryPolicy:
         self.reset_after = reset_after
 
     def nominal(self, failures: int) -> float:
-        """Return the delay in seconds after *failures* consecutive failures (1 or more),
-        unjittered."""
+        """Return the delay in seconds, before jitter, after 1 or more consecutive *failures*."""
         # The exponent is capped: 2**1024 overflows a float, and no delay ever grows that far.
         return min(self.max_delay, self.delay * self.factor ** min(failures - 1, 64))
 
