@@ -8,22 +8,18 @@ from novacron.record import Record
 
 class Clock(Record):
     synchronised: bool
-    """A time service disciplines the clock and told the kernel so."""
+    """Whether a time service such as NTP disciplines the clock."""
     offset_ns: int
-    """What is still being corrected."""
+    """The offset that is still being corrected."""
     estimated_error_us: int
     maximum_error_us: int
-    """The error's bound; 16 s is the kernel's way to say that it does not know."""
+    """The error bound; the kernel reports 16 s for unknown."""
     tai_offset: int
-    """TAI minus UTC in seconds; 0 where nobody told the kernel."""
+    """TAI minus UTC in seconds; 0 if it was never set."""
 
 
 def read() -> Clock:
-    """Read, never change, the clock's state (``adjtimex(2)`` without mode bits).
-
-    Raises:
-      NativeError: the module is missing, or the kernel refused (a seccomp filter does that).
-    """
+    """Read the kernel's clock state with ``adjtimex(2)``. Raises NativeError, as under seccomp."""
     loaded = native()
     clock = loaded.ffi.new("struct nc_clock *")
     loaded.call("cannot read the kernel's clock state", loaded.lib.nc_clock_read, clock)

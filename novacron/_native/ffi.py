@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from types import ModuleType
 
 ABI = 5
-"""What ``nc_abi()`` of a module that fits this code says; see ``native/include/nc_err.h``."""
+"""What ``nc_abi()`` must return; see ``native/include/nc_err.h``."""
 
 MODULE = "novacron._native._nc"
 
@@ -38,31 +38,31 @@ Bytes = bytes | bytearray | memoryview
 
 
 class NativeUnavailableError(NativeError, UnavailableError):
-    """The compiled module, or what it needs of the machine, is not there."""
+    """The C extension, or a host feature that it needs, is missing."""
 
     code = "native.unavailable"
 
 
 class NativeDeniedError(NativeError, DeniedError):
-    """The kernel does not let this process do that."""
+    """The kernel denied permission."""
 
     code = "native.denied"
 
 
 class NativeInvalidError(NativeError, InvalidError):
-    """The argument makes no sense to the kernel or the library."""
+    """The kernel or the library rejected an argument as invalid."""
 
     code = "native.invalid"
 
 
 class NativeNotFoundError(NativeError, NotFoundError):
-    """The kernel does not know the named thing."""
+    """The kernel does not know the named resource."""
 
     code = "native.not_found"
 
 
 class NativeLimitError(NativeError, LimitError):
-    """The answer does not fit in the buffer that was made for it."""
+    """The result does not fit in its buffer."""
 
     code = "native.limit"
 
@@ -74,31 +74,31 @@ class NativeMemoryError(NativeError, TransientError):
 
 
 class NativeFailureError(NativeError):
-    """A system call failed in a way that has no better name."""
+    """A system call failed with an unclassified error."""
 
     code = "native.system"
 
 
 class NativeProtocolError(NativeError, RemoteProtocolError):
-    """The peer said something the protocol forbids."""
+    """The peer violated the protocol."""
 
     code = "native.protocol"
 
 
 class NativeIntegrityError(NativeError, RemoteProtocolError):
-    """A tag or a checksum does not hold."""
+    """An authentication tag or a checksum does not match."""
 
     code = "native.integrity"
 
 
 class NativeClosedError(NativeError, TransientError):
-    """The thing was closed, here or over there."""
+    """The connection was closed, locally or by the peer."""
 
     code = "native.closed"
 
 
 class NativeTimeoutError(NativeError, TransientError):
-    """No answer in time."""
+    """The operation timed out."""
 
     code = "native.timeout"
 
@@ -120,22 +120,18 @@ CLASSES: dict[str, type[NativeError]] = {
 
 
 class Native:
-    """The loaded module: ``ffi`` makes C data, ``lib`` has the functions of ``native/include``."""
+    """The loaded C extension: ``ffi`` creates C data, ``lib`` has the ``native/include`` API."""
 
     def __init__(self, ffi: Any, lib: Any) -> None:
         self.ffi = ffi
         self.lib = lib
 
     def text(self, pointer: Pointer) -> str:
-        """A zero-terminated C string; bytes that are not UTF-8 are escaped."""
+        """Decode a zero-terminated C string, escaping bytes that are not UTF-8."""
         return bytes(self.ffi.string(pointer)).decode("utf-8", "backslashreplace")
 
     def call(self, what: str, function: Callable[..., int], *arguments: Any) -> None:
-        """Call a C function whose last parameter is a ``struct nc_err``.
-
-        Raises:
-          NativeError: a subclass from :data:`CLASSES`, with *what* failed and the C side's reason.
-        """
+        """Call a C function that ends in a ``struct nc_err``; raise NativeError(*what*) on failure."""
         error = self.ffi.new("struct nc_err *")
         if code := function(*arguments, error):
             why = self.text(error.reason) or self.text(self.lib.nc_err_text(code))
@@ -147,7 +143,7 @@ class Native:
     def result(
         self, ctype: str, what: str, function: Callable[..., int], *arguments: Any
     ) -> Pointer:
-        """As :meth:`call`, for a function that writes a *ctype* to its last parameter but one."""
+        """Like :meth:`call`, but return the *ctype* output parameter that precedes the error."""
         place = self.ffi.new(f"{ctype} *")
         self.call(what, function, *arguments, place)
         return place[0]
@@ -164,11 +160,9 @@ _native: Native | None = None
 
 
 def native() -> Native:
-    """The compiled module, loaded at the first call (a few milliseconds).
+    """Return the C extension, loading it on first use (a few milliseconds).
 
-    Raises:
-      NativeUnavailableError: it was not built, does not load here, or was built from other sources. The
-        next call tries again.
+    Raises NativeUnavailableError: it is missing, unloadable or mismatched. The next call retries.
     """
     global _native
     if _native is None:
@@ -184,13 +178,15 @@ def _fitting(module: ModuleType) -> Native:
     lib = module.lib
     found = lib.nc_abi() if hasattr(lib, "nc_abi") else None
     if found != ABI:
-        raise _unavailable(f"it was built from other sources (interface {found}, not {ABI})")
+        raise _unavailable(
+            f"the extension was built from other sources (ABI {found}, expected {ABI})"
+        )
     return Native(module.ffi, lib)
 
 
 def _unavailable(why: str) -> NativeUnavailableError:
     return NativeUnavailableError(
-        "the compiled part of NovaCron (novacron._native._nc) cannot be used",
+        "cannot load NovaCron's C extension (novacron._native._nc)",
         why=why,
-        remedy="run `make install` in the checkout, or install a wheel made for this platform",
+        remedy="run `make install` in the checkout, or install a wheel built for this platform",
     )

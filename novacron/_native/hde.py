@@ -1,7 +1,7 @@
-"""Which compression libraries the engine has, and content-defined chunking for deduplication.
+"""The engine's compression codecs, and content-defined chunking for deduplication.
 
-Compression itself happens in the engine (``native/src/nc_amst_encode.c``). cffi releases the
-interpreter's lock during each call, so that a worker thread may cut blocks.
+Compression itself is in ``native/src/nc_amst_encode.c``. Calls release the GIL, and raise
+NativeUnavailableError without the C extension.
 """
 
 from __future__ import annotations
@@ -14,38 +14,25 @@ CODECS = ("raw", "lz4", "zstd")
 
 
 def available() -> tuple[str, ...]:
-    """The codecs whose libraries are on this machine; ``raw`` always.
-
-    Raises:
-      NativeUnavailableError: there is no compiled module; so for all functions here.
-    """
+    """Return the codecs whose libraries are installed, always including ``raw``."""
     bits = native().lib.nc_codec_available()
     return tuple(name for number, name in enumerate(CODECS) if bits >> number & 1)
 
 
 def version(codec: str) -> str:
-    """``1.5.4``; empty where the library is missing, and for ``raw``.
-
-    Raises:
-      NativeInvalidError: there is no such codec.
-    """
+    """Return a codec's library version, if installed. Raises NativeInvalidError if unknown."""
     loaded = native()
     return loaded.text(loaded.lib.nc_codec_version(_number(codec)))
 
 
 def missing(codec: str) -> str:
-    """Why the library of *codec* cannot be used; empty where it can, and for ``raw``.
-
-    Raises:
-      NativeInvalidError: there is no such codec.
-    """
+    """Return why a codec's library is unusable, or "". Raises NativeInvalidError if unknown."""
     loaded = native()
     return loaded.text(loaded.lib.nc_codec_missing(_number(codec)))
 
 
 class BlockSizes(Record):
-    """Bytes of the blocks a file is cut into; see ``native/include/nc_cdc.h`` for what is possible.
-    Two nodes find the same blocks with the same sizes only."""
+    """Chunk sizes in bytes (see ``native/include/nc_cdc.h``); both nodes must use the same."""
 
     minimum: int
     average: int
@@ -53,25 +40,19 @@ class BlockSizes(Record):
 
 
 def block_ends(sizes: BlockSizes, data: Bytes, *, last: bool = True) -> list[int]:
-    """Where the blocks end that begin at the start of *data*, by FastCDC.
+    """Return the end offsets of the FastCDC chunks in *data*, which starts at a chunk boundary.
 
-    Args:
-      sizes: Of the blocks.
-      data: From where a block begins.
-      last: Whether nothing follows *data*. If something does, an end that depends on it is not in the
-        list: what is behind the last end is to be given again, with more behind it. Of at least
-        ``sizes.maximum`` bytes there is always one.
-
-    Raises:
-      NativeInvalidError: there are no blocks of such sizes.
+    Unless *last*, an end that depends on later data is omitted: pass the remainder again with more
+    data. ``sizes.maximum`` bytes always yield an end. Raises NativeInvalidError for invalid
+    *sizes*.
     """
     loaded = native()
     for size in sizes:
         if not 0 <= size < 2**32:
-            raise NativeInvalidError(f"no block has {size} bytes")
+            raise NativeInvalidError(f"invalid chunk size of {size} bytes")
     cdc = loaded.ffi.new("struct nc_cdc *", sizes._asdict())
-    loaded.call("cannot cut into such blocks", loaded.lib.nc_cdc_check, cdc)
-    # The shortest block but the last is longer than the minimum.
+    loaded.call("invalid chunk sizes", loaded.lib.nc_cdc_check, cdc)
+    # Every chunk but the last is longer than the minimum.
     most = len(data) // sizes.minimum + 1
     ends = loaded.ffi.new("size_t[]", most)
     with loaded.ffi.from_buffer(data) as pointer:
@@ -84,5 +65,5 @@ def _number(codec: str) -> int:
         return CODECS.index(codec)
     except ValueError:
         raise NativeInvalidError(
-            f"there is no codec {codec!r}", remedy=f"choose one of {', '.join(CODECS)}"
+            f"unknown codec {codec!r}", remedy=f"choose one of {', '.join(CODECS)}"
         ) from None

@@ -1,7 +1,7 @@
-"""A guest's memory between two QEMUs; see ``native/include/nc_pages.h``. Both calls block for as long as
-it takes, without the interpreter's lock, and end when their sockets are shut down.
+"""Transfers a guest's RAM between two QEMUs; see ``native/include/nc_pages.h``.
 
-The link behind the *wire* socket encrypts the pages: ``native/src/nc_amst_encryption.c``.
+Calls block without the GIL, and end when their sockets are shut down. The link behind the *wire*
+socket encrypts the pages: ``native/src/nc_amst_encryption.c``.
 """
 
 from __future__ import annotations
@@ -28,14 +28,14 @@ class PageCounts(Record):
     equal_pages: int
     """Pages that QEMU sent again unchanged."""
     passed_bytes: int
-    """Bytes that were passed through: no pages, or not understood."""
+    """Bytes passed through unchanged: not pages, or not understood."""
     resent_bytes: int
     """Bytes for pages that were sent before, not yet compressed."""
     made_batches: int
     written_batches: int
-    """Batches that the wire has taken."""
+    """Batches written to the wire."""
     found_pages: int
-    """Pages that the other side has in an image."""
+    """Pages that the destination has in an image."""
     resent_pages: int
     """Pages that were sent before."""
     resent_wire_bytes: int
@@ -43,18 +43,14 @@ class PageCounts(Record):
 
 
 MOST_IMAGES = 8
-"""Disk images in which one guest's pages are looked for."""
+"""Disk images that are searched for one guest's pages."""
 
 
 class Pages:
-    """One end of a guest's memory stream. Its counts can be read meanwhile.
+    """One end of a migration's RAM stream. Its counters can be read while it runs.
 
-    Args:
-      images: descriptors of what both sides have, in one order: at the sender files of :func:`index`, at
-        the receiver sockets to what serves the images.
-
-    Raises:
-      NativeUnavailableError: there is no compiled module.
+    *images* are descriptors of the shared images, in the same order on both sides: page index files
+    at the sender, NBD sockets at the receiver. Raises NativeUnavailableError.
     """
 
     def __init__(self, images: Sequence[int] = ()) -> None:
@@ -66,27 +62,25 @@ class Pages:
 
     @property
     def damaged(self) -> int | None:
-        """Which of the images an error was about, if it was about one."""
+        """The index of the image that caused an error, if any."""
         return int(self._images.damaged) - 1 if self._images.damaged else None
 
     def read(self, pages: int) -> None:
-        """The receiver has taken so many from its images. The sender waits for it when it falls behind."""
+        """Report how many pages the receiver has read from its images, for flow control."""
         self._images.read_pages = pages
 
     def counts(self) -> PageCounts:
         return record_of(PageCounts, self._counts)
 
     def send(self, source: int, wire: int, budget: int, limit: int) -> None:
-        """From the socket *source*, where QEMU writes, to the socket *wire*. *budget*: most bytes of pages
-        that are kept to compare with. *limit*: most bytes a second; 0: none.
+        """Encode QEMU's migration stream from socket *source* and send it to socket *wire*.
 
-        Raises:
-          NativeClosedError: the other side went away.
-          NativeProtocolError: QEMU's stream contradicts itself.
+        *budget* is the size of the page cache for deltas, in bytes. *limit* is bytes per second, or
+        0. Raises NativeClosedError on a disconnect, and NativeProtocolError for an invalid stream.
         """
         terms = self._native.ffi.new("struct nc_pages_terms *", {"budget": budget, "limit": limit})
         self._native.call(
-            "cannot send the memory of a guest",
+            "cannot send the VM's memory",
             self._native.lib.nc_pages_send,
             source,
             wire,
@@ -96,16 +90,16 @@ class Pages:
         )
 
     def receive(self, wire: int, target: int, memory: Any) -> None:
-        """From the socket *wire* into *memory*, all of the guest's, and to the socket *target*, where the
-        waiting QEMU reads.
+        """Decode the stream from socket *wire* into the guest's *memory* and QEMU's socket
+        *target*.
 
         Raises:
-          NativeClosedError: the other side went away.
-          NativeProtocolError, NativeIntegrityError: what came is no guest's memory.
+          NativeClosedError: the source disconnected.
+          NativeProtocolError, NativeIntegrityError: the stream is invalid or corrupt.
         """
         with self._native.ffi.from_buffer(memory) as place:
             self._native.call(
-                "cannot receive the memory of a guest",
+                "cannot receive the VM's memory",
                 self._native.lib.nc_pages_receive,
                 wire,
                 target,
@@ -117,16 +111,14 @@ class Pages:
 
 
 def index(server: int, ranges: Sequence[tuple[int, int]], file: int) -> None:
-    """Write to *file* where each block of an image lies. The socket *server* leads to what serves it, and
-    *ranges* are offsets and sizes of what it has data in. Blocks, until the socket is shut down.
+    """Write the page index of the image on NBD socket *server* to *file*. Raises NativeError.
 
-    Raises:
-      NativeError: the image cannot be read, or the file not written.
+    *ranges* are the offsets and sizes of its data. Blocks; shut the socket down to abort.
     """
     library = native()
     numbers = library.ffi.new("uint64_t[]", [number for one in ranges for number in one])
     library.call(
-        "cannot make an index of an image",
+        "cannot build the image's page index",
         library.lib.nc_pages_index,
         server,
         numbers,

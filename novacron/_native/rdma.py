@@ -1,7 +1,7 @@
-"""Channels of bounded messages over RDMA; what :mod:`novacron._native.verbs` lists is opened here.
+"""RDMA channels for bounded messages, on the devices that :mod:`novacron._native.verbs` lists.
 
-A node makes a channel, exchanges the two sides' figures over its control session, connects, and hands
-the channel to the engine, which moves the bytes.
+A node opens a channel, exchanges connection parameters over its control session, connects, and
+hands the channel to the transport engine.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ GID_BYTES = 16
 
 
 class Peer(Record):
-    """What one side of a channel has to know of the other; no secret, but only for the peer."""
+    """The connection parameters of one end of an RDMA channel; only for the peer, but not secret."""
 
     gid: bytes
     qpn: int
@@ -48,20 +48,20 @@ class Device:
 
     @property
     def lost(self) -> bool:
-        """It was removed or failed: no channel can be opened on it any more. Close it as soon as its
-        channels are closed; some drivers block its removal until then."""
+        """Whether the device was removed or has failed. Close it soon: drivers may block on it."""
         self._check_open()
         return bool(self._native.lib.nc_rdma_lost(self._pointer))
 
     def open_channel(self, slots: int, slot_bytes: int) -> Channel:
-        """Register *slots* (2 to 1024) slots of *slot_bytes* (a multiple of 4096) for each direction.
-        The caller closes the channel. Blocks while the pages are pinned: call it in a worker thread.
+        """Open an RDMA channel, which the caller closes. Blocks while its pages are pinned.
+
+        Each direction gets *slots* (2 to 1024) slots of *slot_bytes* (a multiple of 4096).
 
         Raises:
-          NativeDeniedError: so much memory may not be locked; the message names the limit.
-          NativeInvalidError: no channel can be like that.
+          NativeDeniedError: the locked-memory limit is too low.
+          NativeInvalidError: the sizes are invalid.
           NativeUnavailableError: the device is lost.
-          NativeError: the device refused, or the device was closed.
+          NativeError: the device failed or is closed.
         """
         self._check_open()
         handle = self._native.ffi.new("struct nc_rdma_channel **")
@@ -79,12 +79,11 @@ class Device:
 
     @property
     def channels(self) -> int:
-        """How many are open and not handed on."""
+        """The number of open channels that are not detached."""
         return len(self._channels)
 
     def close(self) -> None:
-        """Closes the channels that are left first. The C device goes with the last of those that were
-        handed on. Harmless when repeated."""
+        """Close the device and its channels; detached ones keep the C device alive. Idempotent."""
         for channel in tuple(self._channels):
             channel.close()
         pointer, self._pointer = self._pointer, None
@@ -110,29 +109,27 @@ class Channel:
     @property
     def _pointer(self) -> Pointer:
         if self._open_pointer is None:
-            raise NativeInvalidError("the RDMA channel is closed, or was handed on")
+            raise NativeInvalidError("the RDMA channel is closed or detached")
         return self._open_pointer
 
     def local(self) -> Peer:
-        """Our figures, for the other side."""
+        """Return this end's connection parameters, to send to the peer."""
         peer = self._native.ffi.new("struct nc_rdma_peer *")
         self._native.lib.nc_rdma_channel_local(self._pointer, peer)
         return record_of(Peer, peer, gid=bytes(peer.gid))
 
     def connect(self, peer: Peer) -> None:
-        """Bring the queue pair up, once. Nobody may send before both sides have connected. Blocks for
-        as long as the kernel looks for the peer's address: call it in a worker thread.
+        """Connect the queue pair to *peer*, once. Blocks while the kernel resolves its address.
 
-        Raises:
-          NativeInvalidError: the peer's figures make no sense, or the channel was connected before.
-          NativeError: the device or the kernel refused.
+        Neither side may send before both have connected. Raises NativeInvalidError for invalid
+        parameters or a second call, and NativeError if the device or kernel fails.
         """
         if len(peer.gid) != GID_BYTES:
             raise NativeInvalidError(f"a GID has {GID_BYTES} bytes, not {len(peer.gid)}")
         try:
             raw = self._native.ffi.new("struct nc_rdma_peer *", peer._asdict())
         except OverflowError as exc:
-            raise NativeInvalidError("the peer's figures make no sense", why=str(exc)) from exc
+            raise NativeInvalidError("invalid RDMA parameters from the peer", why=str(exc)) from exc
         self._native.call(
             "cannot connect an RDMA channel",
             self._native.lib.nc_rdma_channel_connect,
@@ -141,14 +138,14 @@ class Channel:
         )
 
     def detach(self) -> Pointer:
-        """Give up the C channel; the caller closes it."""
+        """Transfer ownership of the C channel to the caller, who closes it."""
         pointer = self._pointer
         self._open_pointer = None
         self.device.forget(self)
         return pointer
 
     def close(self) -> None:
-        """Harmless when repeated, and after :meth:`detach`."""
+        """Close the channel, unless it is already closed or detached."""
         pointer, self._open_pointer = self._open_pointer, None
         if pointer is not None:
             self.device.forget(self)
@@ -158,20 +155,19 @@ class Channel:
 def open_device(
     name: str = "", *, port: int = 0, gid_index: int = -1, library: str | None = None
 ) -> Device:
-    """Open an RDMA device; the caller closes it. Blocks for as long as the drivers do, which is seconds
-    on a device in trouble: call it in a worker thread.
+    """Open an RDMA device, which the caller closes. Blocks, for seconds on a faulty device.
 
     Args:
-      name: As :func:`novacron._native.verbs.devices` lists it; "": the first with an active port.
-      port: 0: the first active one.
-      gid_index: -1: the address that routers know best.
+      name: As :func:`novacron._native.verbs.devices` lists it; "" for the first active device.
+      port: 0 for the first active port.
+      gid_index: -1 for the most routable address.
       library: File or soname to load instead of ``libibverbs.so.1``.
 
     Raises:
-      NativeUnavailableError: no compiled module, no libibverbs, no RDMA in the kernel, no device with an
-        active port and an address, or a kernel on which ``fork()`` would damage what a device writes.
-      NativeDeniedError: this process may not open it.
-      NativeNotFoundError: there is no such device, port or GID.
+      NativeUnavailableError: the C extension, libibverbs, kernel support or an active port with
+        an address is missing, or ``fork()`` would corrupt DMA buffers on this kernel.
+      NativeDeniedError: permission was denied.
+      NativeNotFoundError: the device, port or GID does not exist.
     """
     if "\0" in name:
         raise NativeInvalidError(f"{name!r} is not the name of an RDMA device")

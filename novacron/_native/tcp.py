@@ -1,5 +1,4 @@
-"""TCP congestion control algorithms: what there is, what is permitted, what a socket uses; and what
-the kernel measured of a connection."""
+"""TCP congestion control and connection statistics. Raises NativeError without the C extension."""
 
 from __future__ import annotations
 
@@ -26,44 +25,40 @@ class TcpInfo(Record):
     """Smoothed mean deviation."""
     min_rtt_us: int
     segments_out: int
-    """With data, repeated ones included."""
+    """Data segments, including retransmissions."""
     total_retrans: int
     needless_retrans: int
-    """Those the other end said it had already: reordered or late, not lost."""
+    """Spurious retransmissions: the segments were reordered or late, not lost."""
     delivered: int
     delivered_ce: int
     ecn: bool
     """Negotiated with the other end."""
     app_limited: bool
-    """:attr:`delivery_rate` says how much there was to send, not what the way carries."""
+    """Whether :attr:`delivery_rate` was limited by the sender rather than the path."""
     delivery_rate: int
-    """Bytes a second."""
+    """Bytes per second."""
 
 
 def available() -> tuple[str, ...]:
-    """Algorithms the kernel has loaded.
-
-    Raises:
-      NativeError: the module or the kernel's list is missing; so for all functions here.
-    """
+    """Return the congestion control algorithms that the kernel has loaded."""
     loaded = native()
     return tuple(_list(loaded, loaded.lib.NC_TCP_AVAILABLE).split())
 
 
 def allowed() -> tuple[str, ...]:
-    """Algorithms a process without CAP_NET_ADMIN may choose."""
+    """Return the congestion control algorithms that may be used without CAP_NET_ADMIN."""
     loaded = native()
     return tuple(_list(loaded, loaded.lib.NC_TCP_ALLOWED).split())
 
 
 def default() -> str:
-    """The algorithm a new socket gets."""
+    """Return the default congestion control algorithm for new sockets."""
     loaded = native()
     return _list(loaded, loaded.lib.NC_TCP_DEFAULT)
 
 
 def permitted(name: str) -> bool:
-    """Whether this process may choose *name* now, found out by choosing it on a spare socket."""
+    """Return whether this process may use algorithm *name*, by trying it on a spare socket."""
     loaded = native()
     try:
         loaded.call(
@@ -75,12 +70,12 @@ def permitted(name: str) -> bool:
 
 
 def choose(fd: int, name: str) -> None:
-    """Make the socket *fd*, which stays the caller's, use *name*; read back to be sure.
+    """Set the congestion control algorithm of socket *fd*, and verify it.
 
     Raises:
-      NativeDeniedError: not in the allowed list, and no CAP_NET_ADMIN.
-      NativeNotFoundError: the kernel has no such algorithm loaded.
-      NativeInvalidError: not a TCP socket, or not a name.
+      NativeDeniedError: it is not in the allowed list, and CAP_NET_ADMIN is missing.
+      NativeNotFoundError: the algorithm is not loaded.
+      NativeInvalidError: the socket is not TCP, or the name is invalid.
     """
     loaded = native()
     loaded.call(
@@ -89,11 +84,7 @@ def choose(fd: int, name: str) -> None:
 
 
 def chosen(fd: int) -> str:
-    """The algorithm the socket *fd* uses.
-
-    Raises:
-      NativeInvalidError: not a TCP socket.
-    """
+    """Return the congestion control algorithm of TCP socket *fd*. Raises NativeInvalidError."""
     loaded = native()
     size = loaded.lib.NC_TCP_NAME_BYTES
     name = loaded.ffi.new("char[]", size)
@@ -102,14 +93,10 @@ def chosen(fd: int) -> str:
 
 
 def info(fd: int) -> TcpInfo:
-    """What the kernel measured of the connection *fd*, which stays the caller's.
-
-    Raises:
-      NativeInvalidError: not a TCP socket.
-    """
+    """Return the kernel's statistics for TCP socket *fd*. Raises NativeInvalidError."""
     loaded = native()
     found = loaded.ffi.new("struct nc_tcp_info *")
-    loaded.call("cannot read what is known of a connection", loaded.lib.nc_tcp_info, fd, found)
+    loaded.call("cannot read TCP connection statistics", loaded.lib.nc_tcp_info, fd, found)
     return record_of(TcpInfo, found, ecn=bool(found.ecn), app_limited=bool(found.app_limited))
 
 

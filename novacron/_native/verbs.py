@@ -31,24 +31,22 @@ class RdmaDevice(Record):
     sysfs_path: str
     ports: tuple[RdmaPort, ...]
     ports_reason: str
-    """Why the ports could not be asked; empty where they could."""
+    """Why the ports could not be queried, if so."""
 
 
 def devices(library: str | None = None) -> tuple[RdmaDevice, ...]:
-    """Every RDMA device, with its ports where it can be opened. Blocks for as long as the drivers
-    do, which is seconds on a device in trouble: call it in a worker thread.
+    """List all RDMA devices and their ports. Blocks, for seconds on a faulty device.
 
-    Args:
-      library: File or soname to load instead of ``libibverbs.so.1``.
+    *library* is a file or soname to load instead of ``libibverbs.so.1``.
 
     Raises:
-      NativeUnavailableError: no compiled module, no libibverbs, no RDMA in the kernel, or no device.
-      NativeDeniedError: this process may not look.
+      NativeUnavailableError: the C extension, libibverbs, kernel support or a device is missing.
+      NativeDeniedError: permission was denied.
     """
     loaded = native()
     handle = loaded.ffi.new("struct nc_verbs **")
     soname = loaded.ffi.NULL if library is None else library.encode()
-    loaded.call("there is no RDMA here", loaded.lib.nc_verbs_open, soname, handle)
+    loaded.call("RDMA is unavailable on this host", loaded.lib.nc_verbs_open, soname, handle)
     verbs = handle[0]
     try:
         return tuple(_device(loaded, verbs, i) for i in range(loaded.lib.nc_verbs_count(verbs)))
@@ -64,7 +62,7 @@ def _device(loaded: Native, verbs: Pointer, index: int) -> RdmaDevice:
     try:
         ports, reason = _ports(loaded, verbs, index), ""
     except NativeError as exc:
-        # The device is a fact although its ports are not: /dev/infiniband may be closed to us.
+        # Still list the device: /dev/infiniband may be inaccessible.
         ports, reason = (), str(exc)
     digits = f"{device.guid:016x}"
     return RdmaDevice(
@@ -81,7 +79,7 @@ def _ports(loaded: Native, verbs: Pointer, index: int) -> tuple[RdmaPort, ...]:
     ports = loaded.ffi.new("struct nc_verbs_port[]", MAX_PORTS)
     count = loaded.ffi.new("size_t *")
     loaded.call(
-        "cannot ask the RDMA device's ports",
+        "cannot query the RDMA device's ports",
         loaded.lib.nc_verbs_ports,
         verbs,
         index,

@@ -1,4 +1,4 @@
-"""The ASGI types this project speaks, and answers made without a framework."""
+"""ASGI types, and helpers that send responses without a framework."""
 
 from __future__ import annotations
 
@@ -18,19 +18,19 @@ Headers = Iterable[tuple[bytes, bytes]]
 
 SECURITY_HEADERS: tuple[tuple[bytes, bytes], ...] = (
     (b"cache-control", b"no-store"),
-    # Answers are data. A browser that is tricked into opening one must not sniff a type, run
-    # anything it holds, frame it, or tell another site where it came from.
+    # Responses are data. A browser that is tricked into opening one must not sniff its type, run or
+    # frame it, or send a referrer.
     (b"content-security-policy", b"default-src 'none'; frame-ancestors 'none'"),
     (b"x-content-type-options", b"nosniff"),
     (b"x-frame-options", b"DENY"),
     (b"referrer-policy", b"no-referrer"),
     (b"cross-origin-resource-policy", b"same-origin"),
 )
-"""On every answer; after the OWASP REST Security Cheat Sheet."""
+"""On every response, following the OWASP REST Security Cheat Sheet."""
 
 
 def find_header(headers: Headers, name: bytes) -> bytes | None:
-    """The first value of header *name* (lower case), or None."""
+    """Return the first value of header *name* (lower case), or None."""
     for key, value in headers:
         if key.lower() == name:
             return value
@@ -38,7 +38,7 @@ def find_header(headers: Headers, name: bytes) -> bytes | None:
 
 
 def wants_websocket(headers: Headers) -> bool:
-    """Whether a request with these *headers* asks to go on as a WebSocket."""
+    """Return whether these request *headers* ask for a WebSocket upgrade."""
     upgrade = find_header(headers, b"upgrade") or b""
     connection = find_header(headers, b"connection") or b""
     return upgrade.strip().lower() == b"websocket" and b"upgrade" in [
@@ -47,25 +47,24 @@ def wants_websocket(headers: Headers) -> bool:
 
 
 def is_encrypted(scope: Scope) -> bool:
-    """Whether the request had TLS all the way: to a trusted proxy, if any, and to this listener."""
+    """Return whether the request used TLS both to this listener and to any trusted proxy."""
     return bool(scope["scheme"] == scope["state"].get("proxy_scheme", "https") == "https")
 
 
 def is_proxied(scope: Scope) -> bool:
-    """Whether the peer is a trusted proxy, or says that it is a proxy. Only for withholding rights."""
+    """Return whether the peer is or claims to be a proxy. Use it only to withhold privileges."""
     marks = (b"x-forwarded-for", b"x-real-ip", b"forwarded", b"via")
     return "proxy_scheme" in scope["state"] or any(name in marks for name, _ in scope["headers"])
 
 
 def foreign_site(scope: Scope, login_origin: str = "", *, is_download: bool = False) -> str:
-    """The site whose page makes the request of *scope*, if it is another than is asked; else empty.
-    Programs send no ``Origin``.
+    """Return the origin of a cross-site request; empty if same-site or not from a browser.
 
-    *login_origin* is that of the page which opened the request's session. It decides where ``Host`` has the
-    same name and no port: proxies drop the port (nginx's ``$host``), and every port is a site of its own.
+    *login_origin* is the origin that opened the session. It decides if ``Host`` has the same name
+    and no port: proxies drop the port (nginx's ``$host``), and each port is a separate site.
 
-    A download is a plain GET, which has no ``Origin``, and without TLS no ``Sec-Fetch-Site`` either. With a
-    browser's session it then counts as foreign unless its ``Referer`` is the node's page.
+    A download is a plain GET without ``Origin``, and without TLS also lacks ``Sec-Fetch-Site``.
+    With a browser session it then counts as cross-site unless its ``Referer`` is the node's page.
     """
     origin = find_header(scope["headers"], b"origin")
     if origin is None:
@@ -92,7 +91,7 @@ async def respond(
     content_type: bytes,
     headers: Headers = (),
 ) -> None:
-    """Send one complete answer with the security headers."""
+    """Send a complete response with the security headers."""
     await send(
         {
             "type": "http.response.start",
@@ -125,10 +124,9 @@ async def respond_problem(
     headers: Headers = (),
     **members: Any,
 ) -> None:
-    """Send a problem document (RFC 9457). *members* are its extension members; None is left out.
+    """Send an RFC 9457 problem response. *members* are extension members; None is omitted.
 
-    *instance* is the call's id where it has one already; else it gets one here, and the header
-    ``X-Request-Id`` with it.
+    *instance* is the request id; if it is missing, one is generated and sent as ``X-Request-Id``.
     """
     if instance is None:
         instance = secrets.token_hex(8)

@@ -30,9 +30,8 @@ if TYPE_CHECKING:
 
 READ = 64 * 1024
 CLOSING = 1.0
-"""Seconds to take leave of a client by TLS."""
 KEEPALIVE = 20
-"""Seconds between the kernel's probes of a quiet client of HTTP/2, whose streams may last for days."""
+"""TCP keepalive for HTTP/2 clients, whose streams may last for days."""
 
 
 class Connection:
@@ -62,16 +61,16 @@ class Connection:
             h11.SERVER, max_incomplete_event_size=server.limits.max_head_bytes
         )
         self._idle: trio.CancelScope | None = None
-        """Around the wait for a request's head."""
+        """The cancel scope of the wait for a request's head."""
         self._head = b""
-        """The head of an answer whose body has not begun: the two are written together."""
+        """A response head that is buffered to be written with the first part of the body."""
         self._asked_for_head = False
         self._gone = False
         self._handed_over = False
         self._http2: Http2Connection | None = None
         self._fault: h11.RemoteProtocolError | None = None
         self.established = tls is None
-        """Past the TLS handshake; before, there is no request that a stop could wait for."""
+        """Whether the TLS handshake is done; before that, a stop has no request to wait for."""
 
     async def run(self) -> None:
         state: dict[str, Any] = {
@@ -94,13 +93,13 @@ class Connection:
                 if not await self._answer(request, {**ends, "state": dict(state)}):
                     return
         except (OSError, trio.BrokenResourceError, trio.ClosedResourceError):
-            # The peer went away, or the server stops: nobody to tell.
+            # The peer disconnected, or the server is stopping.
             return
         finally:
             await self._close()
 
     def stop(self) -> None:
-        """Close at once if no request is under way, else after the answer."""
+        """Close the connection now if it is idle, otherwise after the current response."""
         if self._idle is not None:
             self._idle.cancel()
         elif self._http2 is not None:
@@ -109,20 +108,21 @@ class Connection:
             self.abort()
 
     def abort(self) -> None:
-        """Close the socket at once; whatever waits on it wakes with an error."""
+        """Close the socket immediately; tasks that wait on it get an error."""
         self._gone = True
         self._socket.socket.close()
 
     def hand_over(self) -> tuple[bytes, trio.abc.Stream, trio.socket.SocketType]:
-        """The connection, for the application that answers a request with ``Upgrade`` to go on with
-        alone: what was read of it already, the stream, and the socket below. It is closed when the
-        application returns."""
+        """Give an upgraded connection to the application: buffered data, stream and socket.
+
+        It is closed when the application returns.
+        """
         self._handed_over = True
         read, _ = self._http.trailing_data
         return read, self._stream, self._socket.socket
 
     async def _speak_http2(self, scope: dict[str, Any]) -> None:
-        """h11 has read the first half of the preface as a request."""
+        """Switch to HTTP/2, after h11 has read the first half of the preface as a request."""
         await trio.to_thread.run_sync(import_module, "novacron.http.http2")
         from novacron.http.http2 import PREFACE, Http2Connection
 
@@ -138,10 +138,7 @@ class Connection:
     # --- Requests -------------------------------------------------------------------------------
 
     async def _next_request(self) -> h11.Request | None:
-        """None: there is none, or what came is not one.
-
-        One deadline for the whole head stops a client that sends one byte a second.
-        """
+        """Read a request head under one deadline, against slow clients; None if absent or invalid."""
         event: Any = None
         if self._server.stopping.begun:
             return None
@@ -159,7 +156,7 @@ class Connection:
         return None
 
     async def _answer(self, request: h11.Request, scope: dict[str, Any]) -> bool:
-        """Have *request* answered. Returns whether another can follow."""
+        """Run the application on *request*; return whether the connection can be reused."""
         self._asked_for_head = request.method == b"HEAD"
         path, _, query = request.target.partition(b"?")
         scope |= {
@@ -177,7 +174,7 @@ class Connection:
         try:
             await self._app(scope, self._receive, self._send)
         except Exception:
-            self._server.log.exception("a request was not answered")
+            self._server.log.exception("unhandled error in an HTTP request")
             status = 500
         else:
             status = self._fault.error_status_hint if self._fault else 500
@@ -189,11 +186,11 @@ class Connection:
         return self._goes_on()
 
     def _goes_on(self) -> bool:
-        """Whether another request can follow: not behind half an answer, or a body that nobody read."""
+        """Prepare for the next request; return False after a partial response or an unread body."""
         http = self._http
         try:
             if http.their_state is h11.SEND_BODY:
-                http.next_event()  # The end of a request without a body, if nobody asked for one.
+                http.next_event()  # Consume the end of a bodiless request.
         except h11.RemoteProtocolError:
             return False
         if http.our_state is not h11.DONE or http.their_state is not h11.DONE:
@@ -224,24 +221,24 @@ class Connection:
         return {"type": "http.disconnect"}
 
     async def _leaving(self) -> None:
-        """Return when the client has closed, behind a request that is whole."""
+        """Wait for the client to close the connection after a complete request."""
         while len(self._http.trailing_data[0]) < READ:
             data = await self._read()
             if not data:
                 return
-            # The next request, of a client that does not wait for the answer.
+            # A pipelined request.
             self._http.receive_data(data)
         await trio.sleep_forever()
 
     async def _read(self) -> bytes:
         return bytes(await self._stream.receive_some(READ))
 
-    # --- Answers --------------------------------------------------------------------------------
+    # --- Responses------------------------------------------------------------------------------
 
     async def _send(self, message: Message) -> None:
         if message["type"] == "http.response.start":
             if message["status"] == HTTPStatus.SWITCHING_PROTOCOLS:
-                return  # The application that takes the connection over writes that answer.
+                return  # The application writes this response itself.
             headers = [*message["headers"], (b"date", _date())]
             if self._server.stopping.begun:
                 headers.append((b"connection", b"close"))
@@ -249,7 +246,7 @@ class Connection:
             self._head = self._http.send(response) or b""
             return
         data, self._head = self._head, b""
-        # h11 refuses a body where a HEAD was asked.
+        # h11 rejects a body in response to HEAD.
         if message.get("body") and not self._asked_for_head:
             data += self._http.send(h11.Data(data=message["body"])) or b""
         if not message.get("more_body"):
@@ -257,13 +254,13 @@ class Connection:
         await self._write(data)
 
     async def _refuse(self, status: int) -> None:
-        """Answer what the application did not, and close."""
+        """Send an error response with ``Connection: close``, unless a response has begun."""
         if self._http.our_state not in (h11.IDLE, h11.SEND_RESPONSE):
             return
         detail = (
-            "the node's log has what went wrong"
+            "internal error; see the node's log"
             if status == 500
-            else "the request is not valid HTTP/1.1, or its head is too large"
+            else "the request is not valid HTTP/1.1, or its headers are too large"
         )
         body = json.dumps(problem_document(status, HTTPStatus(status).phrase, detail)).encode()
         headers = [
@@ -280,8 +277,7 @@ class Connection:
         await self._write(b"".join(self._http.send(part) or b"" for part in parts))
 
     async def _write(self, data: bytes | None) -> None:
-        """Not cancelled with the call, which would leave half an answer: a client that does not read it
-        has a deadline of its own."""
+        """Write to the client under the write timeout, shielded so that a response is not torn."""
         if self._gone or not data:
             return
         limit = trio.current_time() + self._server.limits.write_timeout

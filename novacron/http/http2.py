@@ -1,8 +1,7 @@
-"""A connection that speaks HTTP/2, by h2: many requests at once, each as ASGI with trailers.
+"""An HTTP/2 connection, using h2: concurrent requests, each as ASGI with trailers.
 
-Imported when the first client opens one. A request keeps its place among the connection's streams
-until the application has returned, also after a reset: resets start no more work than requests do
-(CVE-2023-44487).
+Imported on first use. A request counts against the stream limit until the application returns, even
+after a reset, so rapid resets cannot amplify work (CVE-2023-44487).
 """
 
 from __future__ import annotations
@@ -30,27 +29,26 @@ if TYPE_CHECKING:
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 FRAME = 16 * 1024
-"""Bytes of the largest frame taken, and of one read: the loop has its turn between two."""
+"""Also the size of one read, so that the event loop runs between frames."""
 STREAM_WINDOW = 512 * 1024
 WINDOW = 4 * STREAM_WINDOW
-"""Bytes of requests that a connection holds for the application."""
+"""Request data that a connection buffers for the application."""
 UNSENT = 256 * 1024
-"""Bytes that wait for the socket. Past it nothing is read, so that unread answers to PING and
-SETTINGS do not pile up."""
+"""Beyond this, reading pauses, so that unread PING and SETTINGS replies cannot pile up."""
 RESETS_A_SECOND, RESETS_AT_ONCE = 50, 1000
-"""Streams that are reset before their end, or refused. Past it the connection is closed."""
+"""A connection that exceeds this rate of reset or refused streams is closed."""
 IDLE = 300.0
-"""Seconds that a connection which has had a request is kept without one."""
+"""Applies after a connection's first request."""
 PARTING = 1.0
-"""Seconds for a client to take the last frames and close."""
-# The application's headers are in lower case and its own words; checking them costs each answer.
+"""How long a client has to read the last frames and close."""
+# The application's headers are trusted and lower case; checking them would slow each response.
 _CONFIGURATION = H2Configuration(
     client_side=False, validate_outbound_headers=False, normalize_outbound_headers=False
 )
 
 
 class _Stream:
-    """One request and its answer. What is sent after the client has left is dropped."""
+    """One HTTP/2 request and its response. Output is dropped once the client has disconnected."""
 
     def __init__(self, connection: Http2Connection, number: int) -> None:
         self._connection = connection
@@ -62,7 +60,7 @@ class _Stream:
         self.gone = False
         self.asked_for_head = False
         self.wanted = trio.CancelScope()
-        """Cancelled when the client leaves; the application enters it around what may end then."""
+        """Cancelled when the client disconnects; the application wraps abortable work in it."""
         self.arrived = trio.lowlevel.ParkingLot()
         self._read = False
         self._has_trailers = False
@@ -74,7 +72,7 @@ class _Stream:
         self._connection.room.unpark_all()
 
     def take(self) -> bytes:
-        """The body received so far; the client may send as much again."""
+        """Return the request body received so far, and reopen the flow-control window."""
         body = bytes(self.body)
         if body:
             self.body.clear()
@@ -90,7 +88,7 @@ class _Stream:
         return {"type": "http.disconnect"}
 
     async def send(self, message: Message) -> None:
-        """Raises SlowReaderError; trailers can still follow."""
+        """Send an ASGI response message. After a SlowReaderError, trailers can still follow."""
         if message["type"] == "http.response.start":
             self._has_trailers = message.get("trailers", False)
             status = (b":status", b"%d" % message["status"])
@@ -127,7 +125,7 @@ class _Stream:
         return max(0, min(self._h2.local_flow_control_window(self.number), FRAME))
 
     async def _wait_for_room(self) -> int:
-        """0: the client has left."""
+        """Wait for the send window to open and return its size; 0 if the client disconnected."""
         seconds = self._connection.limits.write_timeout
         with trio.move_on_after(seconds):
             await trio.lowlevel.checkpoint()
@@ -136,8 +134,8 @@ class _Stream:
             return self._room()
         raise SlowReaderError(
             "the client reads too slowly",
-            why=f"it took nothing for {seconds:g} s",
-            remedy="call again, from where it was",
+            why=f"no data was read for {seconds:g} s",
+            remedy="repeat the request, resuming after the last data received",
         )
 
 
@@ -164,10 +162,10 @@ class Http2Connection:
         self._leaving = False
         self._ended = False
         self._skip, self._partial = len(PREFACE), b""
-        """Bytes until the next frame begins, and what has come of its length."""
+        """Bytes until the next frame begins, and the received part of its length field."""
 
     async def run(self, read: bytes) -> None:
-        """Answer until the connection is to be closed; *read* is what came of it so far."""
+        """Serve requests until the connection closes; *read* is the data received so far."""
         self._greet()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._write)
@@ -182,7 +180,7 @@ class Http2Connection:
             self._writer.unpark_all()
             for stream in self._streams.values():
                 stream.abandon()
-        # Closing with unread bytes resets the connection, which can overtake the last answers.
+        # Closing with unread data resets the connection, which can overtake the last responses.
         with trio.move_on_after(PARTING):
             if isinstance(self._stream, trio.abc.HalfCloseableStream):
                 await self._stream.send_eof()
@@ -190,7 +188,7 @@ class Http2Connection:
                 pass
 
     def stop(self) -> None:
-        """Take no more requests, and end once those under way are answered."""
+        """Refuse new requests, and close once those in flight are complete."""
         if not self._leaving:
             self._go_away(ErrorCodes.NO_ERROR)
         if not self._streams:
@@ -204,7 +202,7 @@ class Http2Connection:
         }
         self.h2.local_settings = Settings(client=False, initial_values=announced)
         self.h2.initiate_connection()
-        # h2 would end all streams for one too many; _begin refuses that one alone.
+        # h2 would end all streams for one too many; _open_stream refuses only that one.
         self.h2.local_settings = Settings(client=False, initial_values=held)
         self.h2.increment_flow_control_window(WINDOW - self.h2.inbound_flow_control_window)
         self.flush()
@@ -219,14 +217,14 @@ class Http2Connection:
     # --- Receiving ------------------------------------------------------------------------------
 
     def _take(self, data: bytes, nursery: trio.Nursery) -> bool:
-        """Returns whether the connection goes on."""
+        """Process received HTTP/2 data; return whether the connection stays open."""
         if not self._frames_fit(data):
             self._go_away(ErrorCodes.FRAME_SIZE_ERROR, b"a frame is too large")
             return False
         try:
             happened = self.h2.receive_data(data)
         except ProtocolError:
-            self._leaving = True  # h2 has said why.
+            self._leaving = True  # h2 has queued a GOAWAY.
             self.flush()
             return False
         for event in happened:
@@ -239,7 +237,7 @@ class Http2Connection:
         return True
 
     def _frames_fit(self, data: bytes) -> bool:
-        """h2 would collect all 16 MiB that a frame can announce before it refuses it."""
+        """Check frame lengths early: h2 would buffer up to 16 MiB before rejecting a frame."""
         data, at = self._partial + data, self._skip
         while at + 3 <= len(data):
             length = int.from_bytes(data[at : at + 3])
@@ -250,7 +248,7 @@ class Http2Connection:
         return True
 
     def _on(self, event: events.Event, nursery: trio.Nursery) -> bool:
-        """Returns False where a stream was opened in vain."""
+        """Handle an h2 event; return False if a stream was reset or refused."""
         stream = self._streams.get(getattr(event, "stream_id", 0))
         if isinstance(event, events.RequestReceived):
             return self._begin(event.stream_id, list(event.headers), nursery)
@@ -294,7 +292,7 @@ class Http2Connection:
         except SlowReaderError:
             self._reset(stream.number, ErrorCodes.ENHANCE_YOUR_CALM)
         except Exception:
-            self._server.log.exception("a request was not answered")
+            self._server.log.exception("unhandled error in an HTTP request")
         del self._streams[stream.number]
         if not stream.answered:
             self._reset(stream.number, ErrorCodes.INTERNAL_ERROR)

@@ -32,7 +32,7 @@ class ReverseProxy:
         self._prefix = path_prefix.rstrip("/")
 
     async def redirected(self, scope: Scope, send: Send) -> bool:
-        """Redirect the bare prefix to the one with a slash, which relative URLs need; whether it was that."""
+        """Redirect the bare path prefix to one with a trailing slash; return whether it did."""
         if not self._prefix or scope["path"] != self._prefix:
             return False
         # Without scheme and host, which only the client knows for certain.
@@ -40,7 +40,7 @@ class ReverseProxy:
         return True
 
     def rewrite(self, scope: Scope) -> None:
-        """In place, so that the server's access log has the client too."""
+        """Apply the path prefix and trusted forwarded headers to *scope*, in place."""
         if self._prefix and scope["path"].startswith(self._prefix + "/"):
             scope["path"] = scope["path"].removeprefix(self._prefix)
         client = _address(scope["client"][0]) if self._trusted and scope.get("client") else None
@@ -48,7 +48,7 @@ class ReverseProxy:
             return
         state = scope["state"]
         state["proxy_scheme"] = scope["scheme"]
-        # Each proxy appends its peer. What stands before the first untrusted one is that one's claim.
+        # Each proxy appends its peer. Entries before the first untrusted one may be forged.
         for entry in reversed(_entries(scope, b"x-forwarded-for")[-MAX_HOPS:]):
             if (earlier := _address(host_of(entry))) is None:
                 break
@@ -68,7 +68,7 @@ class ReverseProxy:
 
 
 def _entries(scope: Scope, name: bytes) -> list[str]:
-    """The members of a list header, which may be spread over several lines."""
+    """Return the members of a list header, which may span several lines."""
     text = b",".join(value for key, value in scope["headers"] if key == name).decode("latin-1")
     return [entry for part in text.split(",") if (entry := part.strip())]
 

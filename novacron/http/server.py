@@ -31,26 +31,25 @@ _accepted = observe.Counter(
 )
 _failed = observe.Counter(
     "novacron_http_connections_failed_total",
-    "Connections that ended in an error of ours.",
+    "Connections that ended in an internal error.",
     ("listener",),
 )
 
 _requests = observe.Counter(
     "novacron_http_requests_total",
-    "Requests answered, by status; none where the client left before an answer.",
+    "HTTP requests, by status; none if the client disconnected before a response.",
     ("listener", "method", "status"),
 )
 _seconds = observe.Histogram(
     "novacron_http_request_seconds",
-    "Time from a request's complete head to the end of its answer.",
+    "Time from a request's complete headers to the end of its response.",
     ("listener",),
 )
 
 SWITCHED = 101
-"""Status of a request that went on as a stream."""
 _SAFE_METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
 _METHODS = _SAFE_METHODS | {"POST", "PUT", "PATCH", "DELETE"}
-"""Any other is labelled ``other``: the method is the client's word, and a label must be bounded."""
+"""Others are labelled ``other``: clients choose the method, and labels must be bounded."""
 _EXHAUSTED = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS})
 
 
@@ -58,16 +57,16 @@ class Limits(Record):
     """The limits of one listener. Timeouts in seconds."""
 
     max_connections: int = 1000
-    """Past it new connections wait in the kernel's backlog."""
+    """Further connections wait in the kernel's backlog."""
     head_timeout: float = 10.0
-    """For a request's head to be complete, from the connection's start or the answer before."""
+    """For a complete request head, from the connection's start or the previous response."""
     handshake_timeout: float = 10.0
     write_timeout: float = 30.0
-    """For the client to take what one write hands it."""
+    """For the client to accept one write."""
     max_head_bytes: int = 16 * 1024
-    """Request line and headers: twice what nginx and Apache take by default."""
+    """Request line and headers: twice the default of nginx and Apache."""
     max_streams: int = 0
-    """Requests at once on a connection of HTTP/2; 0: the listener speaks none."""
+    """Concurrent requests per HTTP/2 connection; 0 disables HTTP/2."""
 
 
 class Stopping:
@@ -83,7 +82,7 @@ class Stopping:
             scope.cancel()
 
     def interrupts(self) -> trio.CancelScope:
-        """A scope that is cancelled once the server stops, or at once if it does already."""
+        """Return a cancel scope that is cancelled when, or if already, the server is stopping."""
         scope = trio.CancelScope()
         self._scopes.add(scope)
         if self.begun:
@@ -92,11 +91,7 @@ class Stopping:
 
 
 class HttpServer:
-    """An HTTP server for one listener.
-
-    ``app`` may be exchanged at any time: a request is answered by the one that is there when its
-    head is complete.
-    """
+    """An HTTP server for one listener. ``app`` may be replaced; each new request uses the latest."""
 
     def __init__(
         self,
@@ -127,8 +122,7 @@ class HttpServer:
         *,
         task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
     ) -> None:
-        """Accept and answer until :meth:`drain` has emptied the server, or cancelled. Takes over
-        and closes *listener*. Started once it answers."""
+        """Serve HTTP on *listener* until :meth:`drain` completes or cancellation, then close it."""
         self._listener = listener
         try:
             prefetch()
@@ -152,13 +146,13 @@ class HttpServer:
             except OSError as exc:
                 slots.release()
                 if exc.errno not in _EXHAUSTED:
-                    continue  # that connection is gone again
+                    continue  # the client already disconnected
                 log.error(
-                    "cannot accept a connection: %s; trying again",
+                    "cannot accept a connection: %s; retrying",
                     exc.strerror,
                     extra={"listener": self.name},
                 )
-                # Descriptors come back when connections close, which the loop must get time for.
+                # Give open connections time to close and free descriptors.
                 await trio.sleep(0.1)
                 continue
             connection = Connection(self._answer, self, trio.SocketStream(accepted), self._tls)
@@ -175,7 +169,7 @@ class HttpServer:
         except* Exception:
             # One connection's failure is not the server's; cancellation passes.
             _failed.inc(self.name)
-            log.exception("a connection failed", extra={"listener": self.name})
+            log.exception("unhandled error in an HTTP connection", extra={"listener": self.name})
         finally:
             connection.abort()
             self._live.discard(connection)
@@ -205,9 +199,9 @@ class HttpServer:
             self.name, method if method in _METHODS else "other", str(status) if status else "none"
         )
         if status != SWITCHED and not scope["state"].get("lasts"):
-            # A stream lasts as long as somebody looks.
+            # A stream's duration depends on its client, so it is excluded.
             _seconds.observe(seconds, self.name)
-        # Reads are the polling of probes and dashboards: at info they would bury the changes.
+        # Probes and dashboards poll with reads, which at INFO would bury the changes.
         reads = method in _SAFE_METHODS or scope["state"].get("reads")
         level = logging.DEBUG if reads else logging.INFO
         if access_log.isEnabledFor(level):
@@ -220,7 +214,7 @@ class HttpServer:
                 extra={
                     "listener": self.name,
                     "method": method,
-                    # Without the query: a client may put there what it should not.
+                    # Without the query, which may hold secrets.
                     "path": scope["path"],
                     "status": status,
                     "seconds": round(seconds, 6),
@@ -229,9 +223,9 @@ class HttpServer:
             )
 
     async def drain(self) -> None:
-        """Stop accepting, close idle connections, and return when the last request is answered.
+        """Stop accepting, close idle connections, and wait for the last response.
 
-        Cancel it to stop waiting; :meth:`abort` then ends what is left.
+        Cancel it to stop waiting; :meth:`abort` then closes the rest.
         """
         self._stop_accepting()
         self.stopping.begin()
@@ -240,7 +234,7 @@ class HttpServer:
         await self._all_closed.wait()
 
     def abort(self) -> None:
-        """Close everything now, answered or not."""
+        """Close the listener and all connections immediately."""
         self._stop_accepting()
         for connection in list(self._live):
             connection.abort()
@@ -249,10 +243,10 @@ class HttpServer:
         if self._accepting is not None:
             self._accepting.cancel()
         if self._listener is not None:
-            # At once, so that a client is refused rather than left in a backlog nobody reads.
+            # Close now, so that clients are refused rather than left in the backlog.
             self._listener.close()
 
 
 def prefetch() -> None:
-    """Import what serving needs; harmless at any time."""
+    """Import the modules that serving HTTP needs. Idempotent."""
     import novacron.http.connection  # noqa: F401
