@@ -1,7 +1,7 @@
 """WebSocket streams, on connections that the HTTP/1.1 server hands over.
 
-trio-websocket is imported with the first stream. It is shown a head of our own with what it needs of the
-request's, so that nothing a client may send as a header reaches a second parser.
+trio-websocket is imported on first use. It gets a synthetic request head, so that client headers
+never reach a second parser.
 """
 
 from __future__ import annotations
@@ -27,41 +27,37 @@ if TYPE_CHECKING:
 _TCP_NOTSENT_LOWAT = 25
 """Linux's number for it; a Python built against old headers lacks the name."""
 MESSAGE = 1024 * 1024
-"""Bytes of data in one message, either way."""
 MOST = MESSAGE + 4096
-"""Bytes of the largest message taken: a client may put a few of its own around the data."""
+"""Allows for a client's own framing around the payload."""
 READ = 256 * 1024
 HEARTBEAT = 20.0
-"""Seconds between two signs of life: less than what routers on the way forget a quiet connection after."""
+"""Shorter than the idle timeouts of routers on the path."""
 SILENCE = 150.0
-"""Seconds after which a client is dead whose host acknowledged nothing. One that is alive and has no room
-for more does so at least every 120 s."""
+"""A live client acknowledges at least every 120 s, even with a full receive window."""
 CLOSING = 1.0
-"""Seconds for a client to agree to the end."""
 PATIENCE = 5.0
-"""Seconds that one message may wait for a client, where slow readers are cut off."""
+"""How long one message may wait for a client, if slow readers are disconnected."""
 
 NORMAL, GOING_AWAY, DENIED, FAILED, TRY_AGAIN = 1000, 1001, 1008, 1011, 1013
 LONGEST_REASON = 123
-"""Bytes that a close frame has for it."""
 
 
 class StreamLostError(NetworkError, TransientError):
-    """The client is gone without a word."""
+    """The client disconnected without a close frame."""
 
     code = "http.stream_lost"
 
 
 class SlowReaderError(NetworkError, TransientError):
-    """The client does not take what it is sent."""
+    """The client is not reading the data sent to it."""
 
     code = "http.slow_reader"
 
 
 class WebSocket:
-    """One stream with a client: bytes are data, text is what the two sides tell each other.
+    """A WebSocket to one client: binary messages carry data, text messages carry control.
 
-    It is not open until :meth:`accept`: what fails before can be answered as any request.
+    Until :meth:`accept`, a failure can still be sent as an ordinary HTTP response.
     """
 
     def __init__(self, scope: Scope, send: Send, nursery: trio.Nursery) -> None:
@@ -73,17 +69,18 @@ class WebSocket:
         self._sent = 0
         self._too_slow = False
         self.patient = True
-        """Whether a slow reader is waited for, or cut off. Set it before :meth:`accept`."""
+        """Whether to wait for a slow reader instead of disconnecting. Set it before :meth:`accept`.
+        """
 
     @property
     def accepted(self) -> bool:
         return self._connection is not None
 
     async def accept(self) -> None:
-        """Switch the connection to WebSocket. It may last as long as it likes from here on."""
+        """Upgrade the connection to WebSocket. It has no time limit from then on."""
         wrap_server_stream = await trio.to_thread.run_sync(_library)
         key = find_header(self._scope["headers"], b"sec-websocket-key") or b""
-        # For the metrics and the access log; the connection sends nothing of it.
+        # Only for the metrics and the access log; nothing is sent.
         await self._send({"type": "http.response.start", "status": 101, "headers": []})
         stream = self._stream = _HandedOver(
             _HEAD % key.strip(), *self._scope["state"]["hand_over"]()
@@ -98,11 +95,7 @@ class WebSocket:
             self._nursery.start_soon(self._cut_off_if_slow, stream)
 
     async def receive(self) -> bytes | str | None:
-        """The next message; None once the client has closed.
-
-        Raises:
-          StreamLostError: it went away without closing.
-        """
+        """Return the next message; None after a clean close, StreamLostError after any other."""
         from trio_websocket import ConnectionClosed
 
         assert self._connection is not None
@@ -115,11 +108,11 @@ class WebSocket:
         return message
 
     async def send(self, message: bytes | str) -> None:
-        """Returns once the client's host has room for more.
+        """Send a message, waiting until the kernel accepts it.
 
         Raises:
-          StreamLostError: nobody is there any more.
-          SlowReaderError: that took too long; *message* was sent, and last words can follow.
+          StreamLostError: the client disconnected.
+          SlowReaderError: the wait was too long; *message* was sent, and a final one can follow.
         """
         from trio_websocket import ConnectionClosed
 
@@ -129,19 +122,19 @@ class WebSocket:
             await self._connection.send_message(message)
         except ConnectionClosed as exc:
             raise _lost(exc) from exc
-        # Not where it was cancelled: half a message may be on its way, and nothing can follow it.
+        # Not reached on cancellation: a partial message may be in flight, and nothing can follow.
         self._torn = torn
         self._sent += 1
         if self._too_slow:
             self._too_slow = False
             raise SlowReaderError(
                 "the client reads too slowly",
-                why=f"it took nothing for {PATIENCE:g} s",
-                remedy="open the stream again, after the last message that was read",
+                why=f"no data was read for {PATIENCE:g} s",
+                remedy="reopen the stream, resuming after the last message received",
             )
 
     def offer(self, frames: bytes) -> bool:
-        """Send what :func:`text_frames` made, without waiting. False: not now, use :meth:`send`."""
+        """Send :func:`text_frames` output without blocking; if False, use :meth:`send` instead."""
         assert self._connection is not None
         if self._torn or self._connection.closed or not self._stream.idle():
             return False
@@ -150,7 +143,7 @@ class WebSocket:
         return True
 
     async def tell(self, content: Mapping[str, Any]) -> None:
-        """Send *content* as a text."""
+        """Send *content* as a JSON text message."""
         await self.send(json.dumps(content))
 
     async def close(self, code: int, reason: str) -> None:
@@ -171,8 +164,8 @@ class WebSocket:
     async def _keep_alive(self) -> None:
         while True:
             await trio.sleep(HEARTBEAT)
-            # Not a ping: its answer would have to wait until a slow client has read what is before
-            # it. That its host acknowledges is enough, see below.
+            # Not a ping, whose reply would wait until a slow client has read the backlog. A TCP
+            # acknowledgement is enough; see _abort_when_dead.
             await self._pong()
 
     async def _pong(self) -> None:
@@ -184,14 +177,14 @@ class WebSocket:
 
 
 def text_frames(texts: Iterable[str]) -> bytes:
-    """*texts* as a server sends them: the same bytes for every client."""
+    """Encode *texts* as server WebSocket frames, which are the same for every client."""
     from wsproto.frame_protocol import FrameProtocol
 
     return b"".join(map(FrameProtocol(client=False, extensions=[]).send_data, texts))
 
 
 async def _watch(stream: _HandedOver) -> None:
-    """End the connection once the client is dead, whatever waits for it."""
+    """Abort the connection once the client's host stops acknowledging."""
     while True:
         await trio.sleep(HEARTBEAT)
         if stream.unacknowledged() > SILENCE:
@@ -202,12 +195,9 @@ async def _watch(stream: _HandedOver) -> None:
 async def converse(
     scope: Scope, send: Send, talk: Callable[[WebSocket], Awaitable[None]], stopped: str
 ) -> None:
-    """Run *talk* with a stream for the request of *scope*, and close it with the reason why it ended.
+    """Run *handler* on the request's WebSocket, then close it with a matching code and reason.
 
-    Args:
-      stopped: What to tell the client where the server stops meanwhile.
-
-    Raises whatever *talk* did; where it had accepted, the client has been told.
+    *stop_reason* is sent if the server stops meanwhile. Errors from *handler* are re-raised.
     """
     failure: Exception | None = None
     async with trio.open_nursery() as nursery:
@@ -231,13 +221,13 @@ async def converse(
 
 
 class StoppingError(NetworkError, TransientError):
-    """The server stops."""
+    """The server is shutting down."""
 
     code = "http.stopping"
 
 
 def fault_of(scope: Scope) -> str | None:
-    """Why the request of *scope* cannot open a WebSocket; None if it can."""
+    """Return why the request is not a valid WebSocket handshake, or None."""
     headers = scope["headers"]
     if find_header(headers, b"sec-websocket-version") != b"13":
         return "Sec-WebSocket-Version is not 13"
@@ -255,7 +245,7 @@ _HEAD = (
 
 
 class _HandedOver(trio.abc.Stream):
-    """The rest of a connection, behind a head and what had been read of it already."""
+    """An upgraded connection's stream, prefixed with a request head and already-read data."""
 
     def __init__(self, head: bytes, read: bytes, stream: trio.abc.Stream, raw: Any) -> None:
         self._first = head + read
@@ -264,7 +254,7 @@ class _HandedOver(trio.abc.Stream):
         self._sending = False
         self._unsent = b""
         self._tls: Any = stream if isinstance(stream, trio.SSLStream) else None
-        # Trio has no public way to write TLS without waiting. In a release without these, all wait.
+        # Trio has no public non-blocking TLS write. Without these attributes, every send waits.
         self._direct = (
             self._tls is None
             or {"_ssl_object", "_outgoing", "_inner_send_lock"} <= vars(stream).keys()
@@ -283,15 +273,14 @@ class _HandedOver(trio.abc.Stream):
         self._sending = False
 
     def idle(self) -> bool:
-        """Whether the kernel has all that was sent, so that :meth:`send_nowait` may follow."""
+        """Return whether no data is buffered, so that :meth:`send_nowait` may be used."""
         if self._sending or self._unsent or not self._direct:
             return False
         tls = self._tls
         return tls is None or not (tls._outgoing.pending or tls._inner_send_lock.locked())
 
     def send_nowait(self, data: bytes) -> bool:
-        """Whether the kernel took all of *data*. The next :meth:`send_all` sends the rest, or finds
-        the connection broken."""
+        """Write without blocking; return False if a remainder is left for :meth:`send_all`."""
         if self._tls is not None:
             try:
                 self._tls._ssl_object.write(data)
@@ -314,22 +303,22 @@ class _HandedOver(trio.abc.Stream):
         await self._stream.aclose()
 
     def unacknowledged(self) -> float:
-        """Seconds since the client's host acknowledged anything."""
+        """Return the seconds since the last TCP acknowledgement from the client."""
         try:
             found = self._socket.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 104)
         except OSError:
             return float("inf")
-        # tcpi_last_ack_recv, in milliseconds: behind 8 bytes and 12 numbers.
+        # tcpi_last_ack_recv, in milliseconds: after 8 bytes and 12 integers.
         milliseconds: int = struct.unpack_from("=I", found, 8 + 12 * 4)[0]
         return milliseconds / 1000
 
     def make_room(self) -> None:
-        """Have the kernel take the last words for a client that does not read: it finds them later."""
+        """Enlarge the socket's send buffer, so that a stalled client can get a final message."""
         with suppress(OSError):
             held = self._socket.getsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF)
             if held < READ:
                 self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, READ)
-            # Trio holds what is unsent to 16 KiB.
+            # Trio limits unsent data to 16 KiB.
             self._socket.setsockopt(socket.IPPROTO_TCP, _TCP_NOTSENT_LOWAT, MESSAGE)
 
     def abort(self) -> None:
@@ -337,7 +326,7 @@ class _HandedOver(trio.abc.Stream):
 
 
 def _library() -> Any:
-    """In a worker thread: importing it takes 40 ms."""
+    """Import trio-websocket. Takes 40 ms, so call it in a worker thread."""
     from trio_websocket import wrap_server_stream
 
     return wrap_server_stream
@@ -346,13 +335,11 @@ def _library() -> Any:
 def _lost(exc: Any) -> StreamLostError:
     reason = exc.reason
     said = reason.reason if reason is not None else None
-    return StreamLostError(
-        "the client ended the stream", why=said or "it went away without closing it"
-    )
+    return StreamLostError("the client ended the stream", why=said or "no close frame was received")
 
 
 def cause_of(exc: Exception) -> Exception:
-    """The original exception, out of the groups that nurseries wrap it in."""
+    """Return the original exception from the groups that nurseries wrap it in."""
     while isinstance(exc, ExceptionGroup):
         known = exc.subgroup(NovaCronError)
         exc = (known or exc).exceptions[0]
@@ -368,4 +355,4 @@ def _code(failure: Exception) -> int:
 def _told(failure: Exception, request_id: str) -> str:
     if isinstance(failure, NovaCronError):
         return f"{failure.what}: {failure.why}" if failure.why else failure.what
-    return f"an unexpected error; the node's log has it as incident {request_id}"
+    return f"unexpected error; see incident {request_id} in the node's log"
