@@ -1,5 +1,4 @@
-"""Measurements of NovaCron, each reproducible with ``python -m bench SUBJECT``.
+"""NovaCron's benchmarks; run one with ``python -m bench SUBJECT``.
 
-A bench reports figures and judges none: thresholds belong to who reads them. ``README.md`` here says
-how to read each.
+Benchmarks report results and apply no thresholds. ``README.md`` explains each result.
 """

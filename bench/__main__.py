@@ -1,4 +1,4 @@
-"""``python -m bench SUBJECT``: measure, print, draw."""
+"""Run a benchmark, then print and plot its results: ``python -m bench SUBJECT``."""
 
 from __future__ import annotations
 
@@ -12,26 +12,26 @@ from types import ModuleType
 from typing import Any
 
 SUBJECTS = {
-    "boot": "a whole node from process start to READY, against the floor of its imports",
-    "parallel": "what the schedules get out of a graph, against what the graph allows",
-    "stress": "the engine's own cost with many components",
-    "cluster": "three nodes on one PostgreSQL and one Redis, while each of these is killed",
-    "failover": "three nodes on two PostgreSQL servers that change places",
-    "amst": "AMST through the loopback, memory to memory, against iperf3",
-    "amst-files": "AMST from file to file, against GridFTP, rsync and cp",
-    "amst-wan": "AMST on wide-area paths, its controller against fixed numbers of streams",
-    "api": "REST, gRPC, events and the web page of a node, against the bare libraries",
-    "compare": "boot time and API calls a second, against a checkout of another commit",
-    "database": "the database component against the bare driver of its engine",
-    "cache": "the cache component: hits in memory, Redis against the bare driver, invalidations",
-    "state": "the state that nodes share, against a bare client of etcd and against Serf",
-    "hde": "encoding: an adaptive node against each codec alone and zstd --adapt, by data and link",
-    "vm": "virtual machines: a start against bare QEMU, a long list, restarts of the node under them",
-    "create": "CPU of a create in a cluster with 1,000 VMs, against one in an empty cluster",
-    "migrate": "a running guest between two nodes, against the ways in which QEMU moves it by itself",
-    "place": "where virtual machines are put: hosts needed, against first-fit, best-fit and an oracle",
-    "acp": "congestion prevention: queues, goodput and fairness of nodes at a bottleneck, on and off",
-    "pba": "prediction of bandwidth on recorded links, against AR(10), RLS, EWMA and the last value",
+    "boot": "node boot time from process start to READY, compared with import time alone",
+    "parallel": "speed-up of each boot schedule, compared with the dependency graph's limit",
+    "stress": "boot engine overhead with many components",
+    "cluster": "three nodes sharing PostgreSQL and Redis, while each of these is killed",
+    "failover": "three nodes during a fail-over between two PostgreSQL servers",
+    "amst": "AMST memory-to-memory throughput over loopback, compared with iperf3",
+    "amst-files": "AMST file-to-file throughput, compared with GridFTP, rsync and cp",
+    "amst-wan": "AMST over emulated WAN paths: adaptive versus fixed stream counts",
+    "api": "REST, gRPC, event and web page performance, compared with the bare libraries",
+    "compare": "boot time and API calls per second, compared with a checkout of another commit",
+    "database": "database component performance, compared with the bare driver",
+    "cache": "cache performance: memory hits, Redis versus the bare driver, invalidations",
+    "state": "cluster state performance, compared with a bare etcd client and Serf",
+    "hde": "adaptive encoding versus each fixed codec and zstd --adapt, by data and link",
+    "vm": "VM start time versus bare QEMU, listing many VMs, node restarts with running VMs",
+    "create": "CPU time to create a VM in a cluster of 1,000 VMs versus an empty cluster",
+    "migrate": "live migration between two nodes, compared with QEMU's built-in methods",
+    "place": "VM placement: hosts needed, compared with first-fit, best-fit and an oracle",
+    "acp": "queueing, goodput and fairness at a bottleneck, congestion prevention on and off",
+    "pba": "bandwidth prediction on recorded links, versus AR(10), RLS, EWMA and the last value",
 }
 
 
@@ -46,13 +46,13 @@ def parser() -> argparse.ArgumentParser:
     subjects = result.add_subparsers(dest="subject", required=True, metavar="SUBJECT")
     for name, words in SUBJECTS.items():
         subject = subjects.add_parser(name, help=words, description=words, allow_abbrev=False)
+        subject.add_argument("--json", action="store_true", help="print only the JSON result")
         subject.add_argument(
-            "--json", action="store_true", help="one JSON object on standard output, nothing else"
+            "--plot", metavar="FILE", type=Path, help="plot the result (.png or .svg)"
         )
         subject.add_argument(
-            "--plot", metavar="FILE", type=Path, help="draw the result (.png or .svg)"
+            "--save", metavar="FILE", type=Path, help="also write the JSON result to FILE"
         )
-        subject.add_argument("--save", metavar="FILE", type=Path, help="also write the JSON here")
         module = _module(name)
         module.add_arguments(subject)
     return result
@@ -79,7 +79,7 @@ def main(arguments: list[str] | None = None) -> int:
 
 
 if __name__ == "__main__":
-    # Asked to end, it ends what it started and removes its files as after an error: some are
-    # gigabytes in shared memory.
+    # Exit through SystemExit on SIGTERM, so that child processes and temporary files (gigabytes in
+    # shared memory) are cleaned up.
     signal.signal(signal.SIGTERM, lambda number, frame: sys.exit(128 + number))
     sys.exit(main())

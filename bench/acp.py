@@ -1,5 +1,4 @@
-"""Whole nodes at a bottleneck with a deep queue: what congestion prevention does to the queue, to goodput
-and to those who share the path."""
+"""Benchmark congestion prevention at a deep-queue bottleneck: delay, goodput and fairness."""
 
 from __future__ import annotations
 
@@ -27,30 +26,36 @@ from bench.lab.netns import LabError
 PARTS = ("queue", "transfers", "tcp", "halved")
 CONGESTION = "bbr,cubic,reno"
 _MARGIN_SECONDS = 20.0
-"""On top of what is measured and waited for, for which a transfer must not come to its end."""
+"""Extra data, as transfer time, so that a transfer outlasts the warm-up and the measurement."""
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--parts", default=",".join(PARTS), help="what to measure (default: %(default)s)"
     )
-    parser.add_argument("--rounds", type=int, default=1, help="of everything (default: 1)")
+    parser.add_argument(
+        "--rounds", type=int, default=1, help="rounds of each scenario (default: 1)"
+    )
     parser.add_argument(
         "--seconds",
         type=float,
         default=8.0,
-        help="of each measurement, after it settled (default: 8)",
+        help="duration of each measurement, after warm-up (default: 8)",
     )
-    parser.add_argument("--rate", type=float, default=100.0, help="Mbit/s (default: 100)")
-    parser.add_argument("--delay", type=float, default=5.0, help="one way, in ms (default: 5)")
+    parser.add_argument(
+        "--rate", type=float, default=100.0, help="bottleneck rate in Mbit/s (default: 100)"
+    )
+    parser.add_argument("--delay", type=float, default=5.0, help="one-way delay in ms (default: 5)")
     parser.add_argument(
         "--queue-ms",
         type=float,
         default=400.0,
-        help="what may wait at the bottleneck (default: 400)",
+        help="bottleneck queue depth in ms (default: 400)",
     )
     parser.add_argument(
-        "--congestion", default=CONGESTION, help="congestion controls (default: %(default)s)"
+        "--congestion",
+        default=CONGESTION,
+        help="congestion control algorithms (default: %(default)s)",
     )
 
 
@@ -60,7 +65,9 @@ def measure(args: argparse.Namespace) -> dict[str, Any]:
     if not 2 <= args.seconds <= 120:
         raise BenchError("--seconds must be 2 to 120")
     if not 1 <= args.rate <= 500:
-        raise BenchError("--rate must be 1 to 500 Mbit/s, as the path is made of a process")
+        raise BenchError(
+            "--rate must be 1 to 500 Mbit/s, because the path is emulated in user space"
+        )
     parts = _words(args.parts, PARTS)
     place = SHARED_MEMORY if os.access(SHARED_MEMORY, os.W_OK) else None
     with tempfile.TemporaryDirectory(prefix="novacron-bench-", dir=place) as directory:
@@ -72,7 +79,7 @@ def measure(args: argparse.Namespace) -> dict[str, Any]:
         rows = _rows(path, parts, _words(args.congestion), args.rounds)
     say("\n")
     if all("error" in row for found in rows.values() for row in found):
-        raise BenchError("nothing could be measured: " + next(iter(rows.values()))[0]["error"])
+        raise BenchError("all scenarios failed: " + next(iter(rows.values()))[0]["error"])
     return {
         "rate_mbps": args.rate,
         "delay_ms": args.delay,
@@ -89,14 +96,14 @@ def _words(words: str, known: Sequence[str] | None = None) -> tuple[str, ...]:
     found = tuple(word.strip() for word in words.split(","))
     for word in found:
         if not word or (known is not None and word not in known):
-            raise BenchError(f"{word!r} is none of {', '.join(known or ('a name',))}")
+            raise BenchError(f"invalid value {word!r}: expected{', '.join(known or ('a name',))}")
     return found
 
 
 def _rows(
     path: Bottleneck, parts: Sequence[str], congestion: Sequence[str], rounds: int
 ) -> dict[str, list[dict[str, Any]]]:
-    """By part; a scenario that failed has ``error`` instead of figures."""
+    """Run the scenarios and return rows by part; a failed scenario's row has ``error``."""
     scenarios: dict[str, list[tuple[dict[str, Any], Callable[[], dict[str, Any]]]]] = {
         "queue": [
             ({"congestion": name, "acp": acp}, partial(one_transfer, path, name, acp))
@@ -134,8 +141,10 @@ def _rows(
 
 
 def medians(rounds: Sequence[dict[str, Any]]) -> dict[str, Any]:
-    """Of each figure that all rounds have as a number; of the rest that of the last round. Of rounds
-    that failed the error, if none did not."""
+    """Merge successful rounds into one row: the median of numbers, otherwise the last value.
+
+    If every round failed, return the last error.
+    """
     good = [one for one in rounds if "error" not in one]
     if not good:
         return dict(rounds[-1])
@@ -150,7 +159,7 @@ def medians(rounds: Sequence[dict[str, Any]]) -> dict[str, Any]:
 
 
 def summary(rows: dict[str, list[dict[str, Any]]]) -> dict[str, Any]:
-    """The figures that are asked for first; null where nothing was measured for them."""
+    """Return the headline results, with None for those that were not measured."""
 
     def of(part: str, key: str, **where: Any) -> list[float]:
         return [
@@ -230,7 +239,7 @@ def plot(result: dict[str, Any], path: Path) -> None:
     colours = ["#2f6fab" if row["acp"] == "on" else "#7c8796" for row in rows]
     left.bar(labels, [row["rtt_ratio"] for row in rows], color=colours)
     left.axhline(2.5, color="#d9822b", linewidth=1)
-    left.set_ylabel("smoothed / least round trip")
+    left.set_ylabel("smoothed RTT / minimum RTT")
     left.set_title("with congestion prevention off and on")
     jain = {
         f"{name}\n{part}": value

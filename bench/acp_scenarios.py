@@ -1,7 +1,7 @@
-"""The scenarios of the bench of congestion prevention, each with fresh nodes on a fresh path.
+"""Scenarios of the congestion prevention benchmark, each with new nodes on a new path.
 
-What is measured at the bottleneck is measured by the relay that makes it; what the nodes themselves
-say is used for smoothed and least round trips alone, which only their kernel knows.
+The relay that emulates the bottleneck measures queueing and link share. The nodes report received
+bytes and the smoothed and minimum RTT, which only their kernel knows.
 """
 
 from __future__ import annotations
@@ -20,25 +20,24 @@ from bench.processes import Measured, free_port, program
 
 FAIRNESS = ("flow", "transfer", "greedy")
 _SETTLE = 4.0
-"""Seconds until what is started counts: slow start and the first decisions about streams are over."""
+"""Warm-up that covers slow start and the first stream count decisions."""
 _CONTEST = 8.0
-"""The same where two share the path: behind a deep queue each of their round trips takes long."""
+"""Warm-up when two senders share the path: a deep queue makes their round trips long."""
 _LATER = 2.0
-"""Seconds after the first that a second one begins, when the first has the whole path."""
+"""Head start that lets the first sender fill the path."""
 _SAMPLE = 0.2
 _FAST_SAMPLE = 0.05
 _HOLD = 0.5
-"""Seconds that a queue has to stay short for having become so."""
+"""How long the queue must stay short to count as drained."""
 _SHORT_QUEUE = 1.5
-"""Round trips that may wait: together with its own the round trip is then 2.5 times the least."""
+"""Longest queueing delay that counts as short; the RTT is then 2.5 times the minimum."""
 _PLAIN = "cubic"
-"""The congestion control of the plain TCP connection."""
 _START_SECONDS = 120.0
 
 
 @dataclass(frozen=True, slots=True)
 class Bottleneck:
-    """The path of all scenarios, and what is sent over it."""
+    """The emulated path and the source file that all scenarios use."""
 
     directory: Path
     source: Path
@@ -60,7 +59,7 @@ class Bottleneck:
     def sites(
         self, path: WanPath, number: int = 0, settings: Mapping[str, str] | None = None
     ) -> tuple[Site, Site]:
-        """A sender and a receiver. What is sent cannot be compressed, and nothing tries to."""
+        """Return the sender and receiver sites, with compression off (the data is random)."""
         wanted = {"dwcp.hde.codec": "off", **(settings or {})}
         return (
             Site(path.a, path.address_a, number, wanted),
@@ -97,7 +96,7 @@ def one_transfer(bottleneck: Bottleneck, congestion: str, acp: str) -> dict[str,
 
 
 class RoundTrips:
-    """What a node's kernel says of its streams, sample by sample."""
+    """RTT samples of a node's streams, as its kernel reports them."""
 
     def __init__(self) -> None:
         self._least_us: int | None = None
@@ -110,11 +109,12 @@ class RoundTrips:
         return len(self._smoothed_us)
 
     def add(self, streams: Sequence[Mapping[str, Any]]) -> None:
-        """Streams that have not measured one yet are left out."""
+        """Record one sample, skipping streams that have no RTT yet."""
         measured = [stream for stream in streams if stream["rtt_us"] and stream["min_rtt_us"]]
         if not measured:
             return
-        # Of all streams and times: one that began when the queue stood knows no better least one.
+        # Take the minimum over all streams and samples: a stream opened behind a standing queue
+        # overestimates it.
         least = min(stream["min_rtt_us"] for stream in measured)
         self._least_us = least if self._least_us is None else min(self._least_us, least)
         self._smoothed_us.append(percentile([stream["rtt_us"] for stream in measured], 0.5))
@@ -122,14 +122,14 @@ class RoundTrips:
         self._congestion = str(measured[0]["congestion"])
 
     def figures(self, first: int) -> dict[str, Any]:
-        """Of the samples from *first* on; the least one of all.
+        """Return RTT statistics from sample *first* on; the minimum RTT covers all samples.
 
         Raises:
-          BenchError: there are none.
+          BenchError: There are no samples.
         """
         smoothed = self._smoothed_us[first:]
         if not smoothed or self._least_us is None:
-            raise BenchError("the node did not tell of a round trip")
+            raise BenchError("the node reported no round-trip time")
         return {
             "rtt_ms": round(percentile(smoothed, 0.5) / 1000, 2),
             "min_rtt_ms": round(self._least_us / 1000, 2),
@@ -141,17 +141,13 @@ class RoundTrips:
 
 
 def _begin(sender: LabNode, source: Path, receiver: LabNode, name: str) -> None:
-    """Send *source*; returns when something of it has come.
-
-    Raises:
-      BenchError: nothing does.
-    """
+    """Start sending *source* and wait for the first bytes to arrive, or raise BenchError."""
     before = receiver.received_bytes()
     sender.send(source, receiver, name)
     give_up = time.monotonic() + _START_SECONDS
     while receiver.received_bytes() == before:
         if time.monotonic() > give_up:
-            raise BenchError("nothing of a transfer arrives")
+            raise BenchError("timed out waiting for the first bytes of the transfer")
         time.sleep(_FAST_SAMPLE)
 
 
@@ -166,8 +162,10 @@ def _watch(node: LabNode, trips: RoundTrips, seconds: float) -> None:
 def two_transfers(
     bottleneck: Bottleneck, fairness: str, streams: tuple[int, int]
 ) -> dict[str, Any]:
-    """Each from a node of its own to another one, so over a link of its own; the second begins when
-    the first has the path. *streams* are fixed numbers, 0 for what the node wants."""
+    """Measure how two staggered transfers between separate node pairs share the path.
+
+    *streams* gives each transfer's fixed stream count, or 0 for adaptive.
+    """
     with bottleneck.path() as path, contextlib.ExitStack() as stack:
         sites: list[Site] = []
         for number, count in enumerate(streams):
@@ -186,7 +184,7 @@ def two_transfers(
 
 
 def beside_tcp(bottleneck: Bottleneck, fairness: str) -> dict[str, Any]:
-    """One transfer, and beside it one connection of iperf3, which begins when that has the path."""
+    """Measure how a transfer shares the path with an iperf3 connection that starts later."""
     settings = {"dwcp.acp.fairness": fairness}
     iperf = program("iperf3", "iperf3")
     with (
@@ -205,12 +203,12 @@ def beside_tcp(bottleneck: Bottleneck, fairness: str) -> dict[str, Any]:
                 time.sleep(_CONTEST)
                 result = _shares(path, bottleneck.seconds, (b.data_port, port))
                 if client.ended():
-                    raise BenchError(f"iperf3 ended early:\n{client.output()[-1000:]}")
+                    raise BenchError(f"iperf3 exited early:\n{client.output()[-1000:]}")
         return result
 
 
 def _shares(path: WanPath, seconds: float, ports: Sequence[int]) -> dict[str, Any]:
-    """What the connections to each of the *ports* in namespace b get of the path."""
+    """Measure the bandwidth share of the connections to each of *ports* in namespace b."""
     path.relay.clear()
     before, began = carried(path, ports), time.monotonic()
     time.sleep(seconds)
@@ -229,20 +227,19 @@ def _shares(path: WanPath, seconds: float, ports: Sequence[int]) -> dict[str, An
 
 
 def carried(path: WanPath, ports: Sequence[int]) -> list[int]:
-    """Bytes from a to b so far, by the port in b."""
+    """Return the bytes sent so far from namespace a to each of *ports* in namespace b."""
     flows = path.relay.flows()
     return [sum(flow.ab.bytes for flow in flows if flow.ba.port == port) for port in ports]
 
 
 def jain(values: Sequence[float]) -> float:
-    """Jain's index of fairness: 1 where all are equal, 1 / n where one has all; 1 of nothing."""
+    """Return Jain's fairness index: 1 if all values are equal or zero, 1/n if one has all."""
     squares = sum(value * value for value in values)
     return sum(values) ** 2 / (len(values) * squares) if squares else 1.0
 
 
 def halved(bottleneck: Bottleneck, acp: str) -> dict[str, Any]:
-    """The path's rate becomes half of what it was in the middle of a transfer: when the queue is
-    short again, and what is carried in the second half of the time."""
+    """Halve the path's rate mid-transfer; measure the queue's drain time and the later goodput."""
     with (
         bottleneck.path() as path,
         nodes(bottleneck.directory, *bottleneck.sites(path, settings={"dwcp.acp.queue": acp})) as (
@@ -278,8 +275,10 @@ def halved(bottleneck: Bottleneck, acp: str) -> dict[str, Any]:
 
 
 def settled(moments: Sequence[tuple[float, float]], limit: float, hold: float) -> float | None:
-    """From when on a value was at most *limit* for *hold* seconds, for the first time; None: never.
-    *moments* are seconds and values, in order."""
+    """Return the first time from which a value stays within *limit* for *hold* seconds, or None.
+
+    *moments* are (seconds, value) pairs in order.
+    """
     since: float | None = None
     for at, value in moments:
         if value > limit:

@@ -1,5 +1,4 @@
-"""AMST through the loopback from memory to memory, in the clear, sealed and as protocol v1, against
-iperf3."""
+"""Benchmark AMST (plaintext, encrypted, v1) memory to memory over loopback against iperf3."""
 
 from __future__ import annotations
 
@@ -34,13 +33,13 @@ _WARM_UP = 1
 _COPIES = 5
 _SHARED = mmap.MAP_SHARED | mmap.MAP_POPULATE
 _SAME_HOST = "cubic"
-"""What a node chooses for the loopback; the figures at the top are of it."""
+"""The algorithm that a node selects for loopback; used for the headline results."""
 _RAW, _AEAD, _PIPE, _V1, _IPERF3 = "raw", "aead", "pipe", "v1", "iperf3"
 _NAMES = {
     _IPERF3: "iperf3",
-    _RAW: "AMST in the clear",
-    _AEAD: "AMST sealed",
-    _PIPE: "sealed byte stream",
+    _RAW: "AMST plaintext",
+    _AEAD: "AMST encrypted",
+    _PIPE: "encrypted pipe",
 }
 
 _Key = tuple[str, int]
@@ -49,24 +48,23 @@ _Key = tuple[str, int]
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--rounds", type=int, default=8, help="rounds measured (default: 8)")
-    parser.add_argument("--size", default="2G", help="bytes of a transfer (default: 2G)")
-    parser.add_argument("--streams", default="1,4,16", help="numbers of streams (default: 1,4,16)")
+    parser.add_argument("--size", default="2G", help="transfer size in bytes (default: 2G)")
+    parser.add_argument("--streams", default="1,4,16", help="stream counts (default: 1,4,16)")
     parser.add_argument(
-        "--chunk", default=str(CHUNK_BYTES), help="bytes of a chunk (default: a node's, 1M)"
+        "--chunk", default=str(CHUNK_BYTES), help="chunk size in bytes (default: 1M, as on a node)"
     )
     parser.add_argument(
-        "--threads", type=int, default=threads(), help="the engine's (default: a node's)"
+        "--threads", type=int, default=threads(), help="engine threads (default: as on a node)"
     )
     parser.add_argument(
         "--congestion",
         default="",
-        help="congestion controls, the first for the figures at the top "
-        "(default: cubic, which a node chooses here, and the kernel's default)",
+        help="congestion control algorithms; the first gives the headline results (default: cubic, which a node uses on loopback, and the kernel's default)",
     )
 
 
 def figures(series: Series, counts: tuple[int, ...]) -> dict[str, Any]:
-    """What stands under one congestion control."""
+    """Return throughput and CPU results for one congestion control algorithm."""
 
     def by_streams(value: Callable[[str, object], float], name: str, digits: int) -> Any:
         return {
@@ -170,13 +168,17 @@ class _Measurement:
     def _amst(self, series: Series, key: _Key, setup: Setup) -> None:
         with joined(setup, self.source, self.target) as ends:
             if setup.protocol == 3 and ends.congestion != setup.congestion:
-                raise BenchError(f"congestion control {setup.congestion} cannot be used here")
+                raise BenchError(
+                    f"congestion control {setup.congestion} is not available on this host"
+                )
             moved = transfer(ends, self.source)
         series.add(key, gbps=moved.gbps, cpu=moved.cpu_s_per_gib)
 
     def copy_s_per_gib(self) -> float:
-        """CPU time for copying the source's memory once, into memory whose pages are there: what any
-        transfer between memories that large costs on top of one out of the cache."""
+        """Measure the CPU seconds per GiB of one copy of the source into prefaulted memory.
+
+        Any transfer this large pays that cost on top of a transfer from the CPU cache.
+        """
         seconds = []
         with self.source.open("rb") as source, self.target.open("w+b") as target:
             target.truncate(self.size)
@@ -193,7 +195,10 @@ class _Measurement:
         return percentile(seconds, 0.5) / (self.size / GIB)
 
     def v1(self, rounds: int) -> tuple[float | None, str]:
-        """One TLS stream in Python, which no congestion control bounds; or why it was left out."""
+        """Measure protocol v1 in Gbit/s, or return the reason for skipping it.
+
+        It is one TLS stream in Python, so congestion control is not its limit.
+        """
         if importlib.util.find_spec("novacron.dwcp.amst.links.v1.link") is None:
             return None, "novacron.dwcp.amst.links.v1.link does not exist"
         say("\nv1 ")
@@ -208,7 +213,7 @@ class _Measurement:
 
 def as_text(result: dict[str, Any]) -> str:
     lines = [
-        f"{result['rounds']} rounds of {result['size_bytes'] / 2**30:g} GiB through the loopback, "
+        f"{result['rounds']} rounds of {result['size_bytes'] / 2**30:g} GiB over loopback, "
         f"chunks of {result['chunk_bytes'] // 1024} KiB, {result['threads']} threads; "
         "Gbit/s, medians (interquartile range)"
     ]
@@ -223,8 +228,8 @@ def as_text(result: dict[str, Any]) -> str:
                 f"{words:<20}" + "".join(f"{c:>18}" for c in cells) + f"   {cost:.3f} CPU s/GiB"
             )
         lines.append(
-            f"best / best of iperf3: in the clear {found['ratio_raw']:.3f}, "
-            f"sealed {found['ratio_aead']:.3f}; CPU {found['cpu_ratio_raw']:.2f} times"
+            f"best AMST / best iperf3: plaintext {found['ratio_raw']:.3f}, "
+            f"encrypted {found['ratio_aead']:.3f}; CPU {found['cpu_ratio_raw']:.2f} times"
         )
     v1 = result["v1_gbps"]
     lines += ["", f"v1 {v1:.2f}" if v1 is not None else f"v1: {result['v1_skipped']}"]
@@ -247,7 +252,7 @@ def plot(result: dict[str, Any], path: Path) -> None:
     left.set_xticks(range(len(counts)), counts)
     left.set_xlabel("streams")
     left.set_ylabel("Gbit/s")
-    left.set_title(f"in the clear {result['ratio_raw']:.2f}, sealed {result['ratio_aead']:.2f}")
+    left.set_title(f"plaintext {result['ratio_raw']:.2f}, encrypted {result['ratio_aead']:.2f}")
     left.legend()
     costs = result["cpu_s_per_gib"]
     right.bar([_NAMES[name] for name in costs], list(costs.values()), color=list(colours.values()))

@@ -1,4 +1,4 @@
-"""AMST from file to file, in the clear and sealed, against GridFTP, rsync and cp."""
+"""Benchmark AMST file transfers, plaintext and encrypted, against GridFTP, rsync and cp."""
 
 from __future__ import annotations
 
@@ -34,20 +34,19 @@ _RAW, _AEAD = "raw", "aead"
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--rounds", type=int, default=5, help="rounds measured (default: 5)")
-    parser.add_argument("--size", default="2G", help="bytes of the file (default: 2G)")
-    parser.add_argument("--streams", default="1,4", help="AMST's streams (default: 1,4)")
+    parser.add_argument("--size", default="2G", help="file size in bytes (default: 2G)")
+    parser.add_argument("--streams", default="1,4", help="AMST stream counts (default: 1,4)")
     parser.add_argument(
-        "--chunk", default=str(CHUNK_BYTES), help="bytes of a chunk (default: a node's, 1M)"
+        "--chunk", default=str(CHUNK_BYTES), help="chunk size in bytes (default: 1M, as on a node)"
     )
     parser.add_argument(
-        "--threads", type=int, default=threads(), help="the engine's (default: a node's)"
+        "--threads", type=int, default=threads(), help="engine threads (default: as on a node)"
     )
     parser.add_argument(
         "--dir",
         type=Path,
         default=SHARED_MEMORY,
-        help="where the files are (default: /dev/shm); everybody must be able to enter it, because "
-        "GridFTP's server, started by root, serves as nobody",
+        help="directory for the files (default: /dev/shm); must be accessible to all users, because a GridFTP server started by root runs as user nobody",
     )
 
 
@@ -57,7 +56,7 @@ def measure(args: argparse.Namespace) -> dict[str, Any]:
     if not 1 <= args.threads <= 16:
         raise BenchError("--threads must be 1 to 16")
     if not args.dir.is_dir():
-        raise BenchError(f"--dir: {args.dir} is no directory")
+        raise BenchError(f"--dir: {args.dir} is not a directory")
     with tempfile.TemporaryDirectory(prefix="novacron-bench-", dir=args.dir) as directory:
         Path(directory).chmod(0o755)
         return _Measurement(Path(directory), args).result()
@@ -92,7 +91,7 @@ class _Measurement:
         return self._figures(start)
 
     def _gridftp_start(self) -> float:
-        """What GridFTP takes for next to nothing: its processes' start and the connecting."""
+        """Measure GridFTP's start-up and connection time by transferring a tiny file."""
         small = self.directory / "small"
         write_random(small, _SMALL_BYTES)
         return percentile(
@@ -134,7 +133,7 @@ class _Measurement:
         others = {name: series.median("gbps", name) for name in ("rsync", "rsync daemon", "cp")}
         top = max(by_streams.values())
         seconds = min(series.median("seconds", f"gridftp {n}") for n in _GRIDFTP_STREAMS)
-        # Where the file is so small that the start is all, nothing is left to compare with.
+        # Clamp the time: with a small file, start-up accounts for all of it.
         moving = self.size * 8 / 1e9 / max(seconds - start, seconds / 100)
         subjects: list[tuple[str, object]] = [
             (f"{name} {n}", (name, n)) for name in (_RAW, _AEAD) for n in self.counts
@@ -176,15 +175,15 @@ class _Measurement:
 
 
 def _rows(result: dict[str, Any]) -> list[tuple[str, str, float]]:
-    """Name, key of the details, Gbit/s."""
+    """Return (label, result key, Gbit/s) for each subject."""
     rows = []
-    for name, words in ((_RAW, "AMST in the clear"), (_AEAD, "AMST sealed")):
+    for name, words in ((_RAW, "AMST plaintext"), (_AEAD, "AMST encrypted")):
         for n, gbps in result[f"amst_{name}_gbps"].items():
             rows.append((f"{words}, {n} streams", f"{name} {n}", gbps))
     for n, gbps in result["gridftp_gbps"].items():
         rows.append((f"GridFTP -p {n}", f"gridftp {n}", gbps))
     rows.append(("rsync", "rsync", result["rsync_gbps"]))
-    rows.append(("rsync from its daemon", "rsync daemon", result["rsync_daemon_gbps"]))
+    rows.append(("rsync daemon", "rsync daemon", result["rsync_daemon_gbps"]))
     rows.append(("cp", "cp", result["cp_gbps"]))
     return rows
 
@@ -206,10 +205,10 @@ def as_text(result: dict[str, Any]) -> str:
         )
     lines += [
         "",
-        f"best in the clear / best of GridFTP: {result['ratio_gridftp']:.3f}; durable "
-        f"{result['ratio_gridftp_durable']:.3f}; without GridFTP's start "
+        f"best plaintext / best GridFTP: {result['ratio_gridftp']:.3f}; durable "
+        f"{result['ratio_gridftp_durable']:.3f}; without GridFTP start-up "
         f"({result['gridftp_start_s'] * 1000:.0f} ms) {result['ratio_gridftp_without_start']:.3f}; "
-        f"sealed {result['ratio_gridftp_aead']:.3f}",
+        f"encrypted {result['ratio_gridftp_aead']:.3f}",
         f"/ rsync: {result['ratio_rsync']:.3f}   / cp: {result['ratio_cp']:.3f}",
     ]
     return "\n".join(lines)

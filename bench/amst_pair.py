@@ -1,4 +1,4 @@
-"""Two worker processes with a link between them, and what one transfer over it took."""
+"""A pair of worker processes joined by an AMST link, and timed transfers between them."""
 
 from __future__ import annotations
 
@@ -23,20 +23,20 @@ from bench.processes import GIB
 SHARED_MEMORY = Path("/dev/shm")
 CHUNK_BYTES = 1 << 20
 WINDOW_BYTES = 64 << 20
-"""Both are what a node has by default."""
+"""The chunk and window sizes match a node's defaults."""
 START_TIMEOUT = 300.0
-"""For everything before a measurement; pages of a few GiB have to be made."""
+"""Covers all setup before a measurement, which prefaults several GiB."""
 _RANDOM_BYTES = 16 << 20
 
 
 def threads() -> int:
-    """As many as a node has by default."""
+    """Return a node's default number of engine threads."""
     return min(4, len(os.sched_getaffinity(0)))
 
 
 @dataclass(frozen=True, slots=True)
 class Setup:
-    """How a link is made."""
+    """Settings of the link under test."""
 
     encrypt: bool = True
     streams: int = 1
@@ -45,9 +45,9 @@ class Setup:
     chunk_bytes: int = CHUNK_BYTES
     window_bytes: int = WINDOW_BYTES
     congestion: str = "auto"
-    """``auto`` is the node's own choice for where the other end is."""
+    """With ``auto`` the algorithm is selected by the peer's address, as on a node."""
     piped: bool = False
-    """As a byte stream, which is how a guest moves."""
+    """Send as a byte stream, as a live migration does."""
     protocol: int = 3
     certificate: str = ""
     """File with a certificate and its key, for protocol 1."""
@@ -62,10 +62,9 @@ class Transfer:
     receiver_cpu_seconds: float
     congestion: str
     durable_seconds: float | None = None
-    """The same, until the file was durable and had its name."""
+    """Like ``seconds``, but until the file was synced and renamed."""
     tail_seconds: float | None = None
-    """What the last hundredth of the bytes took, at most: a chunk counts when all of it is there.
-    None where it was not asked for."""
+    """Upper bound on the time for the last 1 % (only whole chunks count); None if not sampled."""
 
     @property
     def gbps(self) -> float:
@@ -77,15 +76,17 @@ class Transfer:
 
 
 class Worker:
-    """A process that runs :mod:`bench.amst_worker`, or another *module* that is asked in the same
-    way; a context manager whose end is the process's."""
+    """A child process that serves JSON requests, as :mod:`bench.amst_worker` does.
+
+    Leaving the context kills the process.
+    """
 
     def __init__(
         self, name: str, prefix: Sequence[str] = (), module: str = "bench.amst_worker"
     ) -> None:
         self.name = name
         self._said = b""
-        # A file takes what a pipe nobody reads would make the subject wait for.
+        # Use a file: an unread pipe would fill up and block the worker.
         self._errors = tempfile.TemporaryFile()  # noqa: SIM115  (closed in __exit__)
         self._process = subprocess.Popen(
             [*prefix, *python("-m", module)],
@@ -114,24 +115,24 @@ class Worker:
             pipe.close()
 
     def ask(self, do: str, **request: Any) -> None:
-        """Without waiting for the answer, which :meth:`answer` gives; one at a time."""
+        """Send one request without waiting; call :meth:`read_response` before the next."""
         assert self._process.stdin is not None
         try:
             self._process.stdin.write(json.dumps({"do": do, **request}).encode() + b"\n")
         except BrokenPipeError:
-            raise self._failed("has ended") from None
+            raise self._failed("exited") from None
 
     def answer(self, timeout: float) -> dict[str, Any]:
-        """Raises BenchError where there is none within *timeout* seconds."""
+        """Return the next response, or raise BenchError after *timeout* seconds."""
         assert self._process.stdout is not None
         give_up = time.monotonic() + timeout
         while b"\n" not in self._said:
             left = max(0.0, give_up - time.monotonic())
             if not select.select([self._process.stdout], [], [], left)[0]:
-                raise self._failed(f"did not answer within {timeout:g} s")
+                raise self._failed(f"did not respond within {timeout:g} s")
             data = self._process.stdout.read(1 << 16)
             if not data:
-                raise self._failed("has ended")
+                raise self._failed("exited")
             self._said += data
         line, _, self._said = self._said.partition(b"\n")
         answer: dict[str, Any] = json.loads(line)
@@ -148,14 +149,14 @@ class Worker:
 
 @dataclass(frozen=True, slots=True)
 class Ends:
-    """The two ends of a link whose connections are made."""
+    """The sender and receiver of a connected link."""
 
     setup: Setup
     size: int
     sender: Worker
     receiver: Worker
     congestion: str
-    """What the sender's connections use."""
+    """The congestion control algorithm of the sender's connections."""
 
 
 @contextlib.contextmanager
@@ -170,12 +171,13 @@ def joined(
     sender_prefix: Sequence[str] = (),
     receiver_prefix: Sequence[str] = (),
 ) -> Iterator[Ends]:
-    """Two fresh processes and a link from *source* to *target*, which is made anew, both as mapped
-    memory (whose pages are there) or as descriptors. The prefixes start them in other namespaces;
-    *host* is the receiver's address there.
+    """Start two workers and connect a link from *source* to *target*, which is recreated.
+
+    Both files are mapped and prefaulted if *mapped*, otherwise used by descriptor. The prefixes
+    start the workers in other namespaces, where *host* is the receiver's address.
 
     Raises:
-      BenchError: a worker failed or did not answer.
+      BenchError: A worker failed or did not respond.
     """
     size = source.stat().st_size if size is None else size
     common = {
@@ -209,11 +211,12 @@ def transfer(
     rename: Path | None = None,
     interval: float = 0.0,
 ) -> Transfer:
-    """Move everything once, and compare what arrived, outside of what is timed. With *interval* the
-    sender looks every so many seconds how far it is, for ``tail_seconds``.
+    """Time one transfer of the source, then verify the received data.
+
+    With *interval*, the sender samples its progress that often (in seconds) for ``tail_seconds``.
 
     Raises:
-      BenchError: it took more than *timeout* seconds, or bytes were changed.
+      BenchError: The transfer exceeded *timeout* seconds or corrupted the data.
     """
     if ends.setup.piped:
         for end in (ends.receiver, ends.sender):
@@ -226,7 +229,7 @@ def transfer(
     sent = ends.sender.answer(timeout + 1)
     received = ends.receiver.answer(timeout + 1)
     if not ends.receiver.do("compare", timeout, path=str(source))["same"]:
-        raise BenchError(f"AMST changed bytes: what was received differs from {source}")
+        raise BenchError(f"AMST corrupted the transfer: the received data differs from {source}")
     durable = received.get("durable")
     early = [moment for moment, done in sent.get("moments", ()) if done < 0.99 * ends.size]
     end = max(sent["ended"], received["ended"])
@@ -242,7 +245,7 @@ def transfer(
 
 
 def write_random(path: Path, size: int) -> None:
-    """A file that everybody may read, of bytes that nothing compresses and no two blocks share."""
+    """Write a world-readable file of random bytes, which cannot be compressed or deduplicated."""
     with path.open("wb") as file:
         while size > 0:
             size -= file.write(os.urandom(min(size, _RANDOM_BYTES)))
@@ -250,7 +253,7 @@ def write_random(path: Path, size: int) -> None:
 
 
 def write_certificate(path: Path) -> None:
-    """A certificate that signed itself, and its key: both ends show it and trust it."""
+    """Write a self-signed certificate and its key, which both ends present and trust."""
     from cryptography import x509
     from cryptography.hazmat.primitives import hashes, serialization
     from cryptography.hazmat.primitives.asymmetric import ec
@@ -281,11 +284,7 @@ def write_certificate(path: Path) -> None:
 
 
 def parse_size(words: str) -> int:
-    """``2G``, ``256M``, ``64K`` or a number of bytes.
-
-    Raises:
-      BenchError: it is none of these.
-    """
+    """Parse a size such as ``2G``, ``256M``, ``64K`` or ``65536``, or raise BenchError."""
     factors = {"K": 1 << 10, "M": 1 << 20, "G": 1 << 30}
     digits, factor = words, 1
     if words[-1:].upper() in factors:
@@ -296,15 +295,11 @@ def parse_size(words: str) -> int:
 
 
 def parse_counts(words: str, what: str) -> tuple[int, ...]:
-    """Positive numbers with commas between them.
-
-    Raises:
-      BenchError: it is something else.
-    """
+    """Parse comma-separated positive integers for the option *what*, or raise BenchError."""
     try:
         found = tuple(int(word) for word in words.split(","))
     except ValueError:
         found = ()
     if not found or min(found) < 1:
-        raise BenchError(f"{what} must be positive numbers with commas between them, not {words!r}")
+        raise BenchError(f"{what} must be comma-separated positive numbers, not {words!r}")
     return found

@@ -1,5 +1,4 @@
-"""AMST on paths with delay, loss and a cap on each connection, its controller against fixed numbers of
-streams and against one plain TCP connection."""
+"""Benchmark adaptive AMST against fixed stream counts and plain TCP on emulated WAN paths."""
 
 from __future__ import annotations
 
@@ -22,44 +21,44 @@ from novacron._native import tcp
 DELAYS_MS = (5.0, 40.0)
 LOSSES = (0.0, 0.001, 0.01)
 FLOWS_MBPS = (0.0, 20.0)
-"""Caps on each connection; 0 is none."""
+"""Per-connection rate limits; 0 means unlimited."""
 FULL_DELAYS_MS = (1.0, 5.0, 20.0, 40.0, 100.0)
 FULL_LOSSES = (0.0, 0.0001, 0.001, 0.01)
 FULL_FLOWS_MBPS = (0.0, 50.0, 20.0, 5.0)
 FIXED = (1, 4, 16, 64)
 _START = 8
-"""Streams a node starts with on a path that is neither loopback nor a datacenter's."""
+"""A node's initial stream count outside loopback and datacenter paths."""
 _INTERVAL = 0.1
 _WINDOW_SECONDS = 0.5
-"""Over which the goodput of a moment is taken, for the time to 90 %."""
+"""Goodput averaging window for the time to reach 90 %."""
 _SHARE = 0.9
 _SETTLE_SECONDS = 0.5
-"""On top of a round trip, until nothing of the last subject is on the path."""
+"""Added to the round-trip wait, so that the previous run's packets leave the path."""
 _SLOW_STREAMS = 8
 _SLOW_MBPS = 20.0
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
-        "--seconds", type=int, default=8, help="of each subject in each cell, even (default: 8)"
+        "--seconds", type=int, default=8, help="duration of each run, an even number (default: 8)"
     )
     parser.add_argument(
-        "--rate", type=float, default=200.0, help="Mbit/s of the path (default: 200)"
+        "--rate", type=float, default=200.0, help="path rate in Mbit/s (default: 200)"
     )
     parser.add_argument(
         "--full",
         action="store_true",
-        help="80 cells, more than an hour, instead of 12 in a quarter of an hour",
+        help="measure 80 path conditions (over an hour) instead of 12 (15 minutes)",
     )
-    parser.add_argument("--delays", help="one way, in ms, instead of the grid's, such as 5,40")
-    parser.add_argument("--losses", help="shares of the packets, such as 0,0.001")
-    parser.add_argument("--flows", help="Mbit/s of each connection, 0 for no cap, such as 0,20")
+    parser.add_argument("--delays", help="one-way delays in ms, such as 5,40")
+    parser.add_argument("--losses", help="packet loss ratios, such as 0,0.001")
+    parser.add_argument("--flows", help="per-connection limits in Mbit/s (0: none), such as 0,20")
     parser.add_argument(
         "--congestion",
         default="auto",
-        help="of all subjects (default: auto, what a node chooses: bbr where it may)",
+        help="congestion control for all runs (default: auto, which is bbr if permitted)",
     )
-    parser.add_argument("--seed", type=int, default=1, help="of the path's losses (default: 1)")
+    parser.add_argument("--seed", type=int, default=1, help="packet loss random seed (default: 1)")
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,7 +78,7 @@ class Options:
 
 def measure(args: argparse.Namespace) -> dict[str, Any]:
     if args.seconds < 2 or args.seconds % 2:
-        raise BenchError("--seconds must be an even number, at least 2: the second half counts")
+        raise BenchError("--seconds must be even and at least 2: only the second half is measured")
     if not 1 <= args.rate <= 10_000:
         raise BenchError("--rate must be 1 to 10000 Mbit/s")
     cells = _cells(args)
@@ -125,7 +124,7 @@ def _cells(args: argparse.Namespace) -> list[Cell]:
     losses = _numbers(args.losses, "--losses", grid[1])
     flows = _numbers(args.flows, "--flows", grid[2])
     if max(losses) >= 1:
-        raise BenchError("--losses are shares of the packets, below 1")
+        raise BenchError("--losses must be packet loss ratios below 1")
     return [Cell(*values) for values in itertools.product(delays, losses, flows)]
 
 
@@ -137,12 +136,12 @@ def _numbers(words: str | None, what: str, otherwise: Sequence[float]) -> Sequen
     except ValueError:
         found = []
     if not found or not all(0 <= value < float("inf") for value in found):
-        raise BenchError(f"{what} must be numbers with commas between them, not {words!r}")
+        raise BenchError(f"{what} must be comma-separated numbers, not {words!r}")
     return found
 
 
 def _congestion(name: str) -> str:
-    """The same for AMST and iperf3: given to both by name."""
+    """Resolve ``auto`` to an algorithm name, so that AMST and iperf3 use the same one."""
     if name != "auto":
         return name
     return "bbr" if tcp.permitted("bbr") else tcp.default()
@@ -153,12 +152,12 @@ class _Measurement:
         self.options = options
         self.source = directory / "source"
         self.target = directory / "target"
-        # Half as much again as the path could carry: what is sent for a time must not come to an end.
+        # 1.5 times what the path can carry, so that a timed transfer never runs out of data.
         write_random(self.source, int(options.rate_mbps * 1e6 / 8 * options.seconds * 1.5) + 2**24)
 
     def cell(self, number: int, cell: Cell) -> dict[str, Any]:
         options = self.options
-        say(f"\n{cell.delay_ms:g} ms, loss {cell.loss:g}, {cell.flow_mbps:g} Mbit/s a stream ")
+        say(f"\n{cell.delay_ms:g} ms, loss {cell.loss:g}, {cell.flow_mbps:g} Mbit/s per stream ")
         found: dict[str, dict[str, Any]] = {}
         with wan(
             delay_ms=cell.delay_ms,
@@ -240,8 +239,7 @@ class _Measurement:
         }
 
     def slow_stream(self) -> dict[str, Any]:
-        """Eight streams that may have an eighth of the path each, one of them only a tenth of that;
-        and the other seven alone."""
+        """Compare eight rate-limited streams, one at a tenth of the limit, with seven alone."""
         say("\none slow stream ")
         rate = _SLOW_MBPS * 1e6
         alone = self._policed(_SLOW_STREAMS - 1, rate, slow=False)
@@ -304,14 +302,16 @@ def _row(cell: Cell, found: dict[str, dict[str, Any]], missed: int) -> dict[str,
 
 
 def _goodput(moments: Sequence[tuple[float, int]]) -> float:
-    """Mbit/s between the first and the last of them."""
+    """Return the goodput in Mbit/s between the first and last samples."""
     (begin, first), (end, last) = moments[0], moments[-1]
     return round((last - first) * 8 / 1e6 / (end - begin), 3)
 
 
 def seconds_to(moments: Sequence[tuple[float, int]], mbps: float) -> float | None:
-    """When the goodput of the last half second was at least *mbps* for the first time; None: never.
-    *moments* are seconds and bytes so far."""
+    """Return when the half-second goodput first reached *mbps*, or None if it never did.
+
+    *moments* are (seconds, cumulative bytes) pairs.
+    """
     for at, count in moments:
         before = [moment for moment in moments if moment[0] <= at - _WINDOW_SECONDS]
         if before and (count - before[-1][1]) * 8 / 1e6 / (at - before[-1][0]) >= mbps:
@@ -328,7 +328,7 @@ def as_text(result: dict[str, Any]) -> str:
         f"{result['rate_mbps']:g} Mbit/s, {result['congestion']}, {result['seconds']:g} s each; "
         "goodput in Mbit/s of the second half, queue: mean ms",
         "",
-        f"{'ms':>4}{'loss':>8}{'a flow':>8} |{'TCP':>7}"
+        f"{'ms':>4}{'loss':>8}{'limit':>8} |{'TCP':>7}"
         + "".join(f"{n:>7}" for n in FIXED)
         + f" |{'adaptive':>9}{'streams':>9}{'queue':>7}{'to 90 %':>9}{'/ best':>8}{'/ TCP':>7}",
     ]
@@ -366,7 +366,7 @@ def plot(result: dict[str, Any], path: Path) -> None:
     figure, (left, right) = subplots(1, 2, width=12.0, height=max(3.0, 0.35 * len(cells)))
     positions = range(len(cells))
     best = [row["fixed"][str(row["best_fixed"])]["goodput_mbps"] for row in cells]
-    left.barh(positions, best, color="#d7dce2", label="best fixed number")
+    left.barh(positions, best, color="#d7dce2", label="best fixed stream count")
     left.barh(
         positions,
         [row["adaptive"]["goodput_mbps"] for row in cells],
@@ -391,5 +391,5 @@ def plot(result: dict[str, Any], path: Path) -> None:
     right.barh(positions, [row["adaptive"]["queue_mean_ms"] for row in cells], color="#7c8796")
     right.set_yticks(positions, [str(row["adaptive"]["streams"]) for row in cells])
     right.invert_yaxis()
-    right.set_xlabel("queueing delay of the adaptive one, mean ms (left: streams)")
+    right.set_xlabel("mean queueing delay of adaptive AMST, ms (labels: streams)")
     save(figure, path, result["environment"])
