@@ -1,8 +1,7 @@
-"""One end of a link, in a process of its own, so that its CPU time is its own. The AMST benches start
-two and steer them by lines of JSON: a request on standard input, an answer on standard output.
+"""One end of an AMST link, in a separate process so that its CPU time can be measured.
 
-Times are of ``CLOCK_MONOTONIC``, which all processes of a machine share: the sender says when it began
-and the receiver when the last byte was written.
+Requests arrive as JSON lines on standard input, and responses go to standard output. Times use
+``CLOCK_MONOTONIC``, which is host-wide, so the sender's and receiver's can be compared.
 """
 
 from __future__ import annotations
@@ -36,7 +35,7 @@ from novacron.network.tcp_tls import TlsDialer, open_tls_listener
 _CONTEXT = bytes(32)
 _NUMBER = 1
 _PATIENCE = 30.0
-"""Seconds to connect, and to abort what is still moving: neither is a measurement."""
+"""Timeout for connecting and for aborting a transfer; neither is measured."""
 _COMPARED_BYTES = 1 << 20
 _SEGMENT_BYTES = 1 << 18
 
@@ -49,7 +48,7 @@ def cpu_seconds() -> float:
 
 
 class Content:
-    """What is sent or received: a file, mapped with every page present, or its descriptor."""
+    """A file to send or receive, accessed by prefaulted mapping or by descriptor."""
 
     def __init__(self, path: str, size: int, *, mapped: bool, writable: bool) -> None:
         self.path = path
@@ -57,7 +56,7 @@ class Content:
         flags = os.O_RDWR | os.O_CREAT | os.O_TRUNC if writable else os.O_RDONLY
         self.fd = os.open(path, flags | os.O_CLOEXEC, 0o600)
         if writable:
-            # A new file is all zeros, so that what an earlier transfer wrote passes for nothing.
+            # Start from zeros, so that data from an earlier transfer cannot pass verification.
             os.ftruncate(self.fd, size)
         self.memory: mmap.mmap | None = None
         if mapped:
@@ -85,10 +84,10 @@ class Content:
 async def dial(
     link: NativeLink, congestion: Congestion, host: str, port: int, streams: int
 ) -> None:
-    """*streams* connections of *link*, proven at both ends when this returns.
+    """Open *streams* connections for *link* and wait until all are authenticated.
 
     Raises:
-      RuntimeError: one was lost.
+      RuntimeError: A connection was lost.
     """
 
     async def dial_one(number: int) -> None:
@@ -110,7 +109,7 @@ async def dial(
 
 
 class Worker:
-    """Its methods are the requests; each returns what is to be answered."""
+    """Request handlers of a worker process, dispatched by method name."""
 
     def __init__(self, nursery: trio.Nursery) -> None:
         self._nursery = nursery
@@ -120,7 +119,7 @@ class Worker:
         self._supervisor: NativeSupervisor | None = None
 
     async def open(self, **request: Any) -> Answer:
-        """Content, engine and link; the receiver listens, and says on which port."""
+        """Open the file, engine and link; the receiver also listens and returns its port."""
         self._request = request
         self._sender: bool = request["role"] == "sender"
         self._congestion = Congestion(request["congestion"])
@@ -166,8 +165,7 @@ class Worker:
             pass
 
     async def connect(self, port: int, streams: int, adaptive: bool = False) -> Answer:
-        """The sender's: *streams* connections that are proven at both ends; with *adaptive* as many
-        as the node's own controller wants, from that number on."""
+        """Connect the sender with *streams* connections, the initial count if *adaptive*."""
         host: str = self._request["host"]
         with trio.fail_after(_PATIENCE):
             if self._request["protocol"] == 1:
@@ -194,7 +192,7 @@ class Worker:
             congestion=self._congestion,
         )
         self._nursery.start_soon(supervisor.run)
-        # The supervisor alone is told when a stream is up.
+        # Poll, because the supervisor consumes the stream events.
         while not any(stream.state == "open" for stream in self._native.streams()):  # noqa: ASYNC110
             await trio.sleep(0.01)
 
@@ -237,10 +235,10 @@ class Worker:
         context.load_cert_chain(certificate)
         return context
 
-    # Moving --------------------------------------------------------------------------------------
+    # Transfers-----------------------------------------------------------------------------------
 
     async def expect(self) -> Answer:
-        """The receiver's, before the sender's ``send``."""
+        """Prepare the receiver for a transfer; call before the sender's ``send``."""
         if self._request["protocol"] == 1:
             with trio.fail_after(_PATIENCE):
                 await self._ready.wait()
@@ -252,8 +250,10 @@ class Worker:
         return {}
 
     async def finish(self, within: float, rename: str | None = None) -> Answer:
-        """Wait until everything is written. With *rename* the file is made durable and gets that
-        name, as a node does it: ``durable`` says when that was done."""
+        """Wait until the receiver has written all data.
+
+        With *rename*, also sync and rename the file as a node does, and report when in ``durable``.
+        """
         assert self._moving is not None
         with trio.fail_after(within):
             await self._moving.wait()
@@ -274,8 +274,7 @@ class Worker:
             os.close(directory)
 
     async def send(self, within: float, interval: float = 0.0) -> Answer:
-        """Send everything, and wait until it was acknowledged; with an *interval* also how much was
-        so far, at many moments."""
+        """Send the file and wait for acknowledgement, sampling progress every *interval* if set."""
         assert self._link is not None
         moments: list[tuple[float, int]] = []
         began, cpu = time.monotonic(), cpu_seconds()
@@ -293,7 +292,7 @@ class Worker:
         return {"began": began, "ended": ended, "cpu_seconds": used, "moments": moments}
 
     async def pipe(self) -> Answer:
-        """A byte stream as a node opens it; the receiver's first."""
+        """Open a byte stream as a node does; call on the receiver first."""
         self._end, engines = socket.socketpair()
         with engines:
             if self._sender:
@@ -310,7 +309,7 @@ class Worker:
         return {}
 
     async def pour(self) -> Answer:
-        """Write the content to the byte stream, or read it from there, as a program would."""
+        """Write the file to the byte stream (sender) or read it from the stream (receiver)."""
         memory = self._content.memory
         assert memory is not None
         began, cpu = time.monotonic(), cpu_seconds()
@@ -325,14 +324,14 @@ class Worker:
             room = room[got:]
 
     async def send_for(self, seconds: float) -> Answer:
-        """Send for a time, and leave the rest; with the number of streams and why."""
+        """Send for *seconds*, then abort; return the stream count and the adaptive decisions."""
         began = time.monotonic()
         moving = self._native.send_object(
             _NUMBER, 0, self._content.source(), chunk_bytes=self._request["chunk_bytes"]
         )
         with trio.move_on_after(seconds):
             await moving.wait()
-            raise RuntimeError("everything was sent before the time was over")
+            raise RuntimeError("the source file ran out before the measurement ended")
         streams = [s for s in self._native.streams() if s.state == "open"]
         answer = {
             "began": began,
@@ -347,8 +346,10 @@ class Worker:
         return answer
 
     async def watch(self, seconds: float, interval: float) -> Answer:
-        """The receiver's: how much had come in, at each of many moments. Counted as it is read, since
-        a slow stream completes a chunk in many of the intervals; what came twice does not count."""
+        """Sample the received byte count, excluding duplicates, every *interval* seconds.
+
+        Bytes count as they are read, because a slow stream needs many intervals for one chunk.
+        """
         moments: list[tuple[float, int, int]] = []
         end = time.monotonic() + seconds
         while True:
@@ -361,7 +362,7 @@ class Worker:
             await trio.sleep(min(interval, end - now))
 
     async def compare(self, path: str) -> Answer:
-        """Whether what was received is what is in *path*, byte for byte."""
+        """Report whether the received file is identical to *path*."""
         return {"same": await trio.to_thread.run_sync(self._content.same_as, path)}
 
 
@@ -381,14 +382,14 @@ async def _lines() -> Any:
 
 
 async def serve(kind: Callable[[trio.Nursery], object]) -> None:
-    """Make a worker of *kind* and do what is asked of it, until nothing more is."""
+    """Create a worker of *kind* and serve requests until standard input closes."""
     async with trio.open_nursery() as nursery:
         worker = kind(nursery)
         async for request in _lines():
             method = getattr(worker, request.pop("do"))
             sys.stdout.write(json.dumps(await method(**request)) + "\n")
             sys.stdout.flush()
-        # Nothing is closed in order: the process ends here, and the engine's threads with it.
+        # Skip orderly shutdown: exiting also stops the engine's threads.
         os._exit(0)
 
 

@@ -1,4 +1,4 @@
-"""REST, gRPC, events and the web page of a real node, beside the bare libraries."""
+"""Benchmark a node's REST, gRPC, events and web page against the bare libraries."""
 
 from __future__ import annotations
 
@@ -22,20 +22,20 @@ from bench.rest_load import admin_token
 
 PARTS = ("rest", "grpc", "events", "page")
 PATHS = {"rest": "/api/v1/version", "grpc": "/novacron.v1.NovaCron/Version"}
-"""Its handler does next to nothing: what is measured is the way there and back."""
+"""The version handler does almost nothing, so these paths measure request overhead."""
 AT_ONCE = 16
 UNLIMITED = ("--set", "api.rate_limit=1000000", "--set", "api.rate_burst=1000000")
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("--only", nargs="+", choices=PARTS, default=PARTS, help="these parts")
-    parser.add_argument("--rounds", type=int, default=7, help="of REST and gRPC (7)")
-    parser.add_argument("--calls", type=int, default=3000, help="in each round (3000)")
+    parser.add_argument("--only", nargs="+", choices=PARTS, default=PARTS, help="parts to measure")
+    parser.add_argument("--rounds", type=int, default=7, help="REST and gRPC rounds (default: 7)")
+    parser.add_argument("--calls", type=int, default=3000, help="calls per round (default: 3000)")
 
 
 def measure(args: argparse.Namespace) -> dict[str, Any]:
     if args.rounds < 1 or args.calls < AT_ONCE:
-        raise BenchError(f"it takes at least 1 round of {AT_ONCE} calls")
+        raise BenchError(f"--rounds must be at least 1 and --calls at least {AT_ONCE}")
     result = {}
     for part in args.only:
         say(f"{part}\n")
@@ -47,7 +47,7 @@ def measure(args: argparse.Namespace) -> dict[str, Any]:
 
 
 class Load:
-    """Rounds of h2load against one server. *size*: bytes of the right answer."""
+    """An h2load workload against one server; *size* is the expected response size in bytes."""
 
     def __init__(
         self, options: list[str], path: str, address: str, pid: int, calls: int, size: int
@@ -58,7 +58,7 @@ class Load:
         self.rounds: list[dict[str, float]] = []
 
     def against(self, address: str, pid: int) -> Load:
-        """The same calls to another server."""
+        """Return the same workload for another server."""
         return Load(self._options, self._path, address, pid, self._calls, self._size)
 
     def run(self) -> None:
@@ -68,9 +68,9 @@ class Load:
             ran = subprocess.run(command, capture_output=True, text=True, timeout=600)
             cpu, took = cpu_seconds(self._pid) - before, time.monotonic() - began
             delays = [int(line.split()[2]) / 1000 for line in log]
-        # A refusal by gRPC has the status 200 too, but no message.
+        # A gRPC error also has HTTP status 200 but no message, so check the byte count.
         if f"({self._calls * self._size}) data" not in ran.stdout:
-            raise BenchError(f"not every call was answered:\n{ran.stdout}{ran.stderr}")
+            raise BenchError(f"some API calls failed:\n{ran.stdout}{ran.stderr}")
         self.rounds.append(
             {
                 "calls_per_second": self._calls / took,
@@ -86,7 +86,7 @@ class Load:
 
 
 def version_load(face: str, node: Boot, calls: int) -> tuple[Load, str]:
-    """Calls of *node*'s version by REST or gRPC; and its response, as the bare server takes it."""
+    """Return a workload of version calls to *node*, and the response for the bare server."""
     from bench.api_bare import framed
 
     if shutil.which("h2load") is None:
@@ -148,5 +148,5 @@ def plot(result: dict[str, Any], path: Path) -> None:
     parts = [part for part in PARTS if "ratio_to_bare" in result.get(part, {})]
     figure, axes = plotting.subplots(1, 1, width=7, height=3)
     axes.barh(parts, [result[part]["ratio_to_bare"] for part in parts])
-    axes.set_xlabel("share of the bare library's rate")
+    axes.set_xlabel("throughput relative to the bare library")
     plotting.save(figure, path, result["environment"])

@@ -1,6 +1,7 @@
-"""``python -m bench.api_bare rest|grpc ANSWER``: h11 or h2 alone on Trio, with one answer for every request.
+"""A baseline server of h11 or h2 alone on Trio, which sends one fixed response.
 
-There is no route, caller, deadline or limit.
+Run as ``python -m bench.api_bare rest|grpc RESPONSE``. It has no routing, authentication, deadlines
+or limits.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Many clients that follow the events of a real node, beside the bare WebSocket library."""
+"""Benchmark event delivery to many clients against the bare WebSocket library."""
 
 from __future__ import annotations
 
@@ -25,22 +25,20 @@ from bench.node import Boot, cpu_seconds
 from novacron.cli.client import NodeClient, split_address
 
 RATE = 5
-"""Events a second."""
 _REASON = "x" * 100
 """Makes an event about 230 bytes."""
 _PATIENCE = 60.0
 
 
 def measure_events(clients: int = 1000, seconds: float = 10.0) -> dict[str, Any]:
-    """Delay from an event to its arrival, and the server's processor time, with that of the calls
-    which cause the events."""
+    """Measure event latency and server CPU time, including the calls that trigger the events."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft < 2 * clients:
         resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
     count = max(1, round(seconds * RATE))
     with (
         tempfile.TemporaryDirectory() as work,
-        # All clients come at once, with one token.
+        # All clients connect at once with the same token.
         Boot(Path(work, "data"), "--set", f"api.rate_burst={clients + 200}") as node,
     ):
         token = (node.data_dir / "secrets/admin.token").read_text().strip()
@@ -93,14 +91,16 @@ def _follow(
         for stream, protocol in streams.values():
             protocol.receive_data(answer := stream.recv(65536))
             if not isinstance(next(protocol.events(), None), AcceptConnection):
-                raise BenchError(f"a client was refused: {answer!r}")
+                raise BenchError(f"WebSocket handshake rejected: {answer!r}")
         began, before = time.monotonic(), cpu_seconds(pid)
         causing = stack.enter_context(ThreadPoolExecutor(1)).submit(cause_all)
         delays: list[float] = []
         while len(delays) < clients * count:
             if time.monotonic() > began + count / RATE + _PATIENCE:
                 causing.result()
-                raise BenchError(f"{len(delays)} of {clients * count} messages came")
+                raise BenchError(
+                    f"timed out after receiving {len(delays)} of {clients * count} messages"
+                )
             for descriptor, _ in poll.poll(1):
                 stream, protocol = streams[descriptor]
                 protocol.receive_data(stream.recv(65536))
@@ -109,7 +109,7 @@ def _follow(
                     for message in protocol.events()
                     if isinstance(message, TextMessage)
                 ]
-            # A reader that sleeps in epoll has the server pay for waking it, with each message.
+            # Batch reads: waking a reader blocked in epoll costs the server CPU per message.
             time.sleep(0.001)
         causing.result()
         cpu, took = cpu_seconds(pid) - before, time.monotonic() - began
@@ -124,7 +124,7 @@ def _follow(
 
 
 async def _serve_bare() -> None:
-    """trio-websocket alone: a message to all clients for each byte on standard input."""
+    """Serve with trio-websocket alone, broadcasting one message per byte on standard input."""
     texts: list[str] = []
     changed = trio.Event()
 

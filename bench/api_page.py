@@ -1,4 +1,4 @@
-"""What the web page's first view costs a browser that has nothing of it yet, and a list of 1,000 machines."""
+"""Benchmark the web page: first load with an empty cache, and rendering a list of 1,000 VMs."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from bench.browser import Browser, chromium
 from bench.harness import Figures
 from bench.node import Boot
 
-# By the browser's own clock, until the frame that shows the view is drawn.
+# Records, on the browser's clock, when the first frame with the view is drawn.
 _STOPWATCH = """
 new MutationObserver(() => document.querySelector('.view') &&
     requestAnimationFrame(() => setTimeout(() => window.shownAt ??= performance.now()))
@@ -28,7 +28,7 @@ _OPEN_MACHINES = """{
 
 
 def show_many(browser: Browser, machines: int) -> None:
-    """Open the list of machines. They are made up in the browser: this is about drawing them."""
+    """Open the VM list with VMs faked in the browser, to measure rendering alone."""
     alike = {"node": "node-a", "cpus": 2, "memory_bytes": 2**31, "image": "debian", "addresses": []}
     vms = [
         {"id": f"id-{n}", "name": f"web-{n}", "state": "running" if n % 7 else "stopped", **alike}
@@ -40,7 +40,7 @@ def show_many(browser: Browser, machines: int) -> None:
 
 
 def measure_page(runs: int = 7) -> Figures:
-    """Medians. ``bytes`` came over the wire, headers and calls included."""
+    """Measure median page load time and bytes transferred, including headers and API calls."""
     sizes, seconds, many = [], [], []
     with (
         tempfile.TemporaryDirectory(prefix="novacron-bench-", ignore_cleanup_errors=True) as name,

@@ -1,4 +1,4 @@
-"""An authority for the nodes and servers of one measurement or test."""
+"""A throwaway CA for the nodes and servers of one benchmark or test."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _DAY = timedelta(days=1)
 
 
 class Authority:
-    """Signs certificates that are good for a day."""
+    """A CA that issues certificates valid for one day by default."""
 
     def __init__(self) -> None:
         self._key = ec.generate_private_key(ec.SECP256R1())
@@ -40,17 +40,19 @@ class Authority:
             .sign(self._key, hashes.SHA256())
         )
         self.certificate = certificate.public_bytes(serialization.Encoding.PEM)
-        """PEM."""
+        """PEM-encoded CA certificate."""
 
     def issue(self, uri: str) -> tuple[bytes, bytes]:
-        """A certificate for *uri* and its key, both PEM."""
+        """Issue a certificate for *uri* and return it with its key, both as PEM."""
         return self._issue("node", [x509.UniformResourceIdentifier(uri)], _DAY)
 
     def issue_names(
         self, names: Iterable[str], *, common_name: str = "server", days: float = 1.0
     ) -> tuple[bytes, bytes]:
-        """A certificate for host *names* and addresses, and its key, both PEM. Negative *days*: it
-        has expired. *common_name* is what a server that maps certificates to users looks at."""
+        """Issue a certificate for host names and addresses; return it with its key, both as PEM.
+
+        Negative *days* gives an expired certificate. Servers map *common_name* to a user.
+        """
         return self._issue(common_name, [_general_name(name) for name in names], days * _DAY)
 
     def _issue(

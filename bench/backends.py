@@ -14,15 +14,15 @@ from bench.servers.postgresql import DATABASE, USER, PostgreSQL
 from bench.servers.redis import RedisServer
 
 MAX_STALENESS = 2.0
-"""Seconds; what ``cache.redis.max_staleness`` is set to here."""
 
 
 class Backends:
-    """The servers, as a context manager. Nodes that are to share the database are of one cluster:
-    give them the same authority.
+    """A context manager that runs PostgreSQL and Redis, each behind a proxy.
+
+    Nodes that share the database must belong to one cluster, so give them the same CA.
 
     Args:
-      hosts: of the database, in place of the one server's proxy.
+      hosts: Database addresses to use instead of the PostgreSQL proxy.
     """
 
     def __init__(
@@ -72,7 +72,7 @@ class Backends:
         path.chmod(0o600)
 
     def configuration(self) -> dict[str, Any]:
-        """For a node that uses both servers through their proxies."""
+        """Return the configuration of a node that uses both servers through their proxies."""
         assert self.redis.tls is not None
         return {
             "database": {

@@ -1,4 +1,4 @@
-"""The small guest under a QEMU that no node has started."""
+"""The test guest on a QEMU process started without a node, as a baseline."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ ODD = 8 * KIB
 
 
 class Bare:
-    """A QEMU started by hand."""
+    """A QEMU process started directly and controlled over QMP."""
 
     def __init__(
         self, place: Namespace, folder: Path, files: tuple[Path, Path], *, incoming: bool
@@ -51,7 +51,7 @@ class Bare:
         self._memory: socket.socket | None = None
         self._credentials: set[str] = set()
         self.events: dict[str, float] = {}
-        """When each happened last."""
+        """Latest timestamp of each QMP event."""
         self.execute("qmp_capabilities")
 
     def execute(self, command: str, arguments: Mapping[str, Any] | None = None) -> Any:
@@ -62,13 +62,13 @@ class Bare:
             if at := answer.get("timestamp"):
                 self.events[answer["event"]] = at["seconds"] + at["microseconds"] / 1e6
             if "error" in answer:
-                raise BenchError(f"QEMU refused {command}: {answer['error']['desc']}")
+                raise BenchError(f"QMP command {command} failed: {answer['error']['desc']}")
             if "return" in answer:
                 return answer["return"]
-        raise BenchError(f"QEMU ended at {command}")
+        raise BenchError(f"QEMU exited during {command}")
 
     def credentials(self, folder: Path, end: str) -> str:
-        """For a connection of which it is that end."""
+        """Add TLS-PSK credentials for *end* (client or server) if needed, and return their id."""
         named = f"as-{end}"
         if named not in self._credentials:
             keys = {"dir": str(folder), "endpoint": end}
@@ -115,7 +115,7 @@ def _connected(path: Path, process: subprocess.Popen[Any]) -> socket.socket:
         except OSError:
             one.close()
             if process.poll() is not None or time.monotonic() > give_up:
-                raise BenchError(f"QEMU does not answer at {path}") from None
+                raise BenchError(f"cannot connect to QEMU at {path}") from None
             time.sleep(0.02)
         else:
             one.settimeout(DEADLINE)

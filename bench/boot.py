@@ -1,4 +1,4 @@
-"""How long a whole node takes from process start to READY, and how much of that is imports."""
+"""Benchmark node boot time from process start to READY, and the share spent on imports."""
 
 from __future__ import annotations
 
@@ -26,9 +26,9 @@ from bench.node import Boot
 
 _WARM_UP = 2
 _FEWEST = 3
-"""First boots and idle nodes, which the runs only multiply when there are many."""
+"""Minimum number of first-boot and idle samples; a large ``--runs`` raises it."""
 _IDLE_SECONDS = 2.0
-"""After READY, before memory and stop are looked at: what READY did not wait for has ended."""
+"""Wait after READY before measuring memory and shutdown, so that background start-up finishes."""
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
@@ -45,15 +45,15 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         type=float,
         default=25.0,
         metavar="MS",
-        help="with --profile datacenter: round trip to each service (default: 25)",
+        help="with --profile datacenter: round-trip time to each service (default: 25)",
     )
     parser.add_argument(
-        "--peers", action="store_true", help="also time etcd, from start to healthy, run by run"
+        "--peers", action="store_true", help="also time etcd from start to healthy in each run"
     )
 
 
 class Series:
-    """What was measured, run by run; the warm-up's runs too, at the front."""
+    """Measurements of each run, starting with the warm-up runs."""
 
     def __init__(self) -> None:
         self.boot: list[float] = []
@@ -70,7 +70,9 @@ def measure(args: argparse.Namespace) -> dict[str, Any]:
         raise BenchError("--runs must be at least 1")
     if args.profile == "datacenter":
         if args.peers or not 0 <= args.rtt_ms <= 10_000:
-            raise BenchError("--profile datacenter takes --rtt-ms from 0 to 10000, and no --peers")
+            raise BenchError(
+                "--profile datacenter requires --rtt-ms from 0 to 10000 and does not support --peers"
+            )
         return boot_datacenter.measure(args.runs, args.rtt_ms)
     with tempfile.TemporaryDirectory(prefix="novacron-bench-") as directory:
         return _Measurement(Path(directory), args.runs, args.peers).result()
@@ -92,7 +94,7 @@ class _Measurement:
             self._first_boot(number) for number in range(max(_FEWEST, min(10, self.runs // 10)))
         ]
         modules = self._modules()
-        say("\nboots and floors, in turn ")
+        say("\nboots and import floors, interleaved ")
         subjects = [self._boot, self._floor]
         if self.peers:
             subjects.append(self._etcd)
@@ -142,8 +144,8 @@ class _Measurement:
             return node.seconds
 
     def _modules(self) -> list[str]:
-        # The first boot also imports what makes the database and the certificates: no measured
-        # boot needs that, so it must not count as a floor under them.
+        # Boot twice: the first boot also imports modules that create the database and certificates,
+        # which must not count towards the import floor.
         for arguments in ((), ("--modules", str(self.modules_file))):
             with Boot(self.data_dir, *arguments) as node:
                 node.stop()
@@ -178,7 +180,7 @@ class _Measurement:
             check=False,
         )
         if result.returncode != 0:
-            raise BenchError(f"the import floor failed:\n{result.stderr}")
+            raise BenchError(f"cannot measure the import floor:\n{result.stderr}")
         found = json.loads(result.stdout)
         self.series.floor.append(found["seconds"])
         self.series.floor_cpu.append(found["cpu_seconds"])
@@ -208,7 +210,7 @@ def as_text(result: dict[str, Any]) -> str:
         return f"{name:<28} {values} ms"
 
     lines = [
-        f"{result['runs']} runs, boot and floor in turn, a fresh process each",
+        f"{result['runs']} runs, boot and import floor interleaved, each in a new process",
         "",
         line("boot to READY", result["boot"]),
         line("import floor", result["import_floor"]),
@@ -261,5 +263,5 @@ def plot(result: dict[str, Any], path: Path) -> None:
     right.set_yticks(range(len(names)), names)
     right.invert_yaxis()
     right.set_xlabel("ms, p50")
-    right.set_title("where a boot's time goes")
+    right.set_title("boot time by phase")
     save(figure, path, result["environment"])

@@ -1,9 +1,9 @@
-"""A node of the datacenter profile from process start to READY, with every service a way off.
+"""Benchmark boot time of the datacenter profile, with network delay to every service.
 
-PostgreSQL, Redis and two peers lie behind a delay proxy each; the same node boots under each
-schedule in turn. ``speedup`` compares the time spent in the four phases, ``speedup_total`` whole
-boots, interpreter and imports included. ``limit`` is the most that any schedule could gain: the
-sum of what the components took one after the other, over the longest chain of them.
+PostgreSQL, Redis and two peers each run behind a delay proxy, and the same node boots under each
+schedule. ``speedup`` compares the time in the four phases, ``speedup_total`` whole boots including
+the interpreter and imports. ``limit`` is the best possible speed-up: the sum of the components'
+sequential start times divided by the critical path.
 """
 
 from __future__ import annotations
@@ -53,14 +53,14 @@ class _Series:
 
 
 def measure(runs: int, rtt_ms: float) -> dict[str, Any]:
-    """Raises BenchError."""
+    """Measure boot time under each schedule, or raise BenchError."""
     with contextlib.ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="novacron-bench-")))
         subject = _Subject(stack, directory, rtt_ms / 1000)
         say("first boot ")
         subject.boot("dataflow", _Series())
         series = {schedule: _Series() for schedule in SCHEDULES}
-        say("\nboots, the schedules in turn ")
+        say("\nboots, schedules interleaved ")
         interleaved(
             [
                 lambda schedule=schedule: subject.boot(schedule, series[schedule])  # type: ignore[misc]
@@ -87,7 +87,7 @@ def _figures(series: dict[str, _Series], rtt: float) -> dict[str, Any]:
     result["speedup_total"] = round(one["p50"] / all_at_once["p50"], 4)
     sequential, dataflow = series["sequential"], series["dataflow"]
     took = {name: sequential.median(name) for name in sequential.components}
-    # The path that most boots had: single ones differ in what takes no time.
+    # Use the most common critical path: individual boots differ in near-instant components.
     paths = [tuple(path) for path in dataflow.paths[_WARM_UP:]]
     path = max(set(paths), key=paths.count)
     result["limit"] = round(sum(took.values()) / sum(took[name] for name in path), 4)
@@ -104,13 +104,13 @@ def _figures(series: dict[str, _Series], rtt: float) -> dict[str, Any]:
 
 
 class _Subject:
-    """The services, and the node that boots against them again and again."""
+    """The backing services and the node that boots repeatedly against them."""
 
     def __init__(self, stack: contextlib.ExitStack, directory: Path, rtt: float) -> None:
         self._authority = Authority()
         self._directory = directory
         postgresql = stack.enter_context(PostgreSQL(authority=self._authority))
-        # Who connects shows a certificate: two round trips less than a password takes.
+        # Authenticate by client certificate, which takes two round trips fewer than a password.
         postgresql.allow(
             f"hostssl all {USER} 127.0.0.1/32 cert",
             "hostssl all all 127.0.0.1/32 scram-sha-256",
@@ -186,7 +186,7 @@ class _Subject:
         series.add(node.seconds, report)
 
     def _node(self, name: str) -> Path:
-        """The files of a node that trusts this measurement's authority."""
+        """Write the certificates and configuration of a node that trusts the benchmark's CA."""
         directory = self._directory / name
         directory.mkdir()
         node_id = str(uuid.uuid4())
@@ -202,7 +202,7 @@ class _Subject:
                 "private_key": f"file:{directory / 'node.key'}",
             },
             "network": {"listen_address": "127.0.0.1"},
-            # The machine of a measurement is no host of a datacenter.
+            # The benchmark host may not meet the datacenter profile's requirements.
             "resources": {"enforce": "warn"},
         }
         self._write(f"{name}/node.json", json.dumps(configuration).encode())
@@ -219,7 +219,7 @@ class _Subject:
 
 def as_text(result: dict[str, Any]) -> str:
     lines = [
-        f"{result['runs']} runs of each schedule in turn, {result['rtt_ms']:g} ms to each service",
+        f"{result['runs']} runs per schedule, interleaved, {result['rtt_ms']:g} ms to each service",
         "",
         f"{'':<12} {'p50':>9} {'p95':>9} {'p99':>9} {'phases':>9}   ms",
     ]
@@ -231,10 +231,10 @@ def as_text(result: dict[str, Any]) -> str:
         lines.append(f"{schedule:<12}{values}")
     lines += [
         "",
-        f"speedup {result['speedup']:.2f}, of whole boots {result['speedup_total']:.2f}; "
-        f"the graph allows {result['limit']:.2f}",
+        f"speedup {result['speedup']:.2f}, for whole boots {result['speedup_total']:.2f}; "
+        f"theoretical limit {result['limit']:.2f}",
         "",
-        "critical path, seconds and round trips:",
+        "critical path, time and round trips:",
         *(
             f"  {step['name']:<18} {step['seconds'] * 1000:8.1f} ms {step['round_trips'] or 0:6.1f}"
             for step in result["critical_path"]
@@ -259,6 +259,6 @@ def plot(result: dict[str, Any], path: Path) -> None:
     shown = sorted(result["components"].items(), key=lambda item: item[1])[-8:]
     right.barh(range(len(shown)), [seconds * 1000 for _, seconds in shown], color="#2f6fab")
     right.set_yticks(range(len(shown)), [name for name, _ in shown])
-    right.set_xlabel("ms, one after the other")
+    right.set_xlabel("start time in the sequential schedule, ms")
     right.set_title(f"{result['rtt_ms']:g} ms to each service")
     save(figure, path, result["environment"])

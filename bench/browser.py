@@ -1,6 +1,6 @@
-"""Debian's headless Chromium, used as a person would: by mouse and keys, and by what is to be read.
+"""Drive Debian's headless Chromium by mouse, keyboard and visible text.
 
-It speaks the DevTools protocol over a pipe. A WebDriver would bring the whole desktop browser along.
+Uses the DevTools protocol over a pipe, because a WebDriver would require the full desktop browser.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from typing import Any
 from bench.harness import BenchError
 
 DEADLINE = 300.0
-"""For whatever a machine that is busy otherwise must do at last."""
+"""Generous, to allow for a heavily loaded host."""
 
 _FLAGS = (
     "--remote-debugging-pipe",
@@ -36,7 +36,7 @@ _IN_FRONT = "(document.querySelector('dialog[open]') ?? document.querySelector({
 
 
 class Browser:
-    """One tab."""
+    """One browser tab, controlled through the DevTools protocol."""
 
     def __init__(self, pipe: socket.socket) -> None:
         self._pipe = pipe
@@ -44,7 +44,7 @@ class Browser:
         self._numbers = itertools.count(1)
         self._session: dict[str, str] = {}
         self.faults: list[str] = []
-        """Exceptions that no script caught, and what the page's policy blocked."""
+        """Uncaught exceptions and security policy violations."""
         target = self.ask("Target.createTarget", url="about:blank")
         self._session = self.ask("Target.attachToTarget", **target, flatten=True)
         for domain in ("Runtime", "Log", "Page"):
@@ -66,7 +66,7 @@ class Browser:
     def _next(self) -> Any:
         while b"\0" not in self._received:
             if not (more := self._pipe.recv(1 << 20)):
-                raise BenchError("chromium-headless-shell has ended, or is not installed")
+                raise BenchError("chromium-headless-shell exited or is not installed")
             self._received += more
         message, _, self._received = self._received.partition(b"\0")
         return json.loads(message)
@@ -80,14 +80,14 @@ class Browser:
         return done["result"].get("value")
 
     def wait(self, script: str) -> Any:
-        """What *script* gives, once that is true."""
+        """Poll the JavaScript expression *script* until it is truthy, and return its value."""
         give_up = time.monotonic() + DEADLINE
         while time.monotonic() < give_up and not self.faults:
-            with contextlib.suppress(BenchError):  # What it looks at is not there yet.
+            with contextlib.suppress(BenchError):  # The element may not exist yet.
                 if found := self.run(script):
                     return found
             time.sleep(0.1)
-        raise BenchError(f"never true: {script}\n{self.faults}\n{self.text()}")
+        raise BenchError(f"page condition not met: {script}\n{self.faults}\n{self.text()}")
 
     def open(self, url: str) -> None:
         self.ask("Page.navigate", url=url)
@@ -100,7 +100,7 @@ class Browser:
         self.wait(f"{shown}.includes({json.dumps(text)})")
 
     def click(self, text: str, within: str = "body") -> None:
-        """The control with that text or label, once nothing covers it."""
+        """Click the control with this text or label, once nothing covers it."""
         x, y = self.wait(f"""{{
             const found = [...{_IN_FRONT.format(within)}.querySelectorAll('a, button, summary, input')]
                 .find(one => (one.ariaLabel ?? one.innerText) === {text!r} && !one.disabled);
@@ -113,7 +113,7 @@ class Browser:
             self.ask("Input.dispatchMouseEvent", type=type, x=x, y=y, button="left", clickCount=1)
 
     def fill(self, label: str, value: str | Path | bool) -> None:
-        """Type into the field whose label begins so, choose from it, tick it, or give it a file."""
+        """Set the form field (text, select, checkbox or file) whose label starts with *label*."""
         field = f"""[...{_IN_FRONT.format("body")}.querySelectorAll('label')]
             .find(one => one.textContent.startsWith({label!r})).control"""
         tag = self.wait(f"{field}.localName")
@@ -138,7 +138,7 @@ class Browser:
         self.ask("Input.dispatchKeyEvent", type="keyUp", **event)
 
     def pretend(self, path: str, answer: object) -> None:
-        """Have the page get *answer* from *path*, for what would take too long to bring about."""
+        """Make the page's requests to *path* return *answer*, for states that are slow to set up."""
         self.run(f"""{{
             const real = fetch, answer = {json.dumps(json.dumps(answer))};
             fetch = async (url, more) => url.includes({path!r}) ? new Response(answer) : real(url, more);
@@ -162,11 +162,11 @@ class Browser:
 
 @contextlib.contextmanager
 def chromium(folder: Path) -> Iterator[Browser]:
-    """A browser that keeps its files in *folder*, and can reach 127.0.0.1 alone."""
+    """Run a browser that stores its profile in *folder* and can reach only 127.0.0.1."""
     ours, theirs = socket.socketpair()
     ours.settimeout(DEADLINE)
     start = 'exec chromium-headless-shell "$@" 3<&0 4<&0 </dev/null >/dev/null'
-    # Chromium has no sandbox for root, and refuses to start with one.
+    # Chromium refuses to start as root unless the sandbox is disabled.
     flags = (*_FLAGS, "--no-sandbox") if os.geteuid() == 0 else _FLAGS
     folder.mkdir(parents=True, exist_ok=True)
     log = folder / "stderr.log"
