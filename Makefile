@@ -3,7 +3,7 @@
 
 PYTHON ?= python3
 ARGS ?=
-# Most tests wait for processes of their own, so more run than there are processors.
+# Most tests wait for subprocesses, so run more workers than there are CPUs.
 JOBS ?= $(shell echo $$(($$(nproc) * 2)))
 
 VENV := .venv
@@ -14,14 +14,14 @@ WEB := novacron/api/web
 C_FILES := $(wildcard native/include/*.h native/src/*.c native/src/*.h native/launcher/*.c native/launcher/*.h native/tests/*.c native/tests/*.h native/fuzz/*.c bench/lab/*.c bench/lab/*.h guest/*.c tests/security/*.c)
 PY_DIRS := novacron native tests bench guest docs setup.py
 
-# pip of a developer may point at user-wide settings that break a virtual environment.
+# A developer's user-wide pip settings can break a virtual environment.
 unexport PIP_USER PIP_TARGET PIP_PREFIX PYTHONHOME PYTHONPATH VIRTUAL_ENV
 export PIP_DISABLE_PIP_VERSION_CHECK := 1
 
 MAKEFLAGS += --no-print-directory
 .DEFAULT_GOAL := help
 .DELETE_ON_ERROR:
-# Packages are installed before what is built with them.
+# Install system packages before the targets that need them.
 .NOTPARALLEL:
 .PHONY: help run demo install develop run-packages packages test test-slow test-all lab test-lab test-guest test-host test-matrix soak bench lint format native-test fuzz docs lock wheel deb clean
 
@@ -35,20 +35,20 @@ help: ## Show this list.
 run: run-packages install $(VENV)/.stamp-bytecode ## Boot a node and serve until Ctrl-C. ARGS are passed on: make run ARGS="--help".
 	@exec $(BIN)/python -m novacron.boot $(ARGS)
 
-demo: run-packages install ## Show a first virtual machine: node, guest, commands. ARGS="--once" ends by itself.
+demo: run-packages install ## Demonstrate a first VM: node, guest, commands. ARGS="--once" exits when done.
 	@exec $(BIN)/python -m guest.demo $(ARGS)
 
-install: $(VENV)/.stamp-package ## Create .venv, install what is locked, build the C extension.
+install: $(VENV)/.stamp-package ## Create .venv, install the locked dependencies, build the C extension.
 
-develop: $(VENV)/.stamp-develop $(VENV)/.stamp-package ## The same, with the tools tests and linters need.
+develop: $(VENV)/.stamp-develop $(VENV)/.stamp-package ## Like install, plus the test and lint tools.
 
 run-packages: ## Install the Debian packages that build and run a node (as root, or through sudo).
 	@tests/install-packages --run
 
-packages: ## The same, with those that the tests use.
+packages: ## Like run-packages, plus the packages that the tests use.
 	@tests/install-packages
 
-# With bytecode: else each worker compiles all tests, and each process of a test what it imports of them.
+# Precompile bytecode, or every worker and test subprocess would compile the tests again.
 define pytest
 @$(BIN)/python -m guest || echo 'Tests that boot a guest cannot run.' >&2
 @PYTHONDONTWRITEBYTECODE= exec $(BIN)/python -m pytest -q -rsfE -n $(JOBS) $(1) $(ARGS)
@@ -57,11 +57,11 @@ endef
 test: packages develop $(VENV)/.stamp-bytecode ## Run the quick tests, or all that ARGS names: make test ARGS="tests/boot -k rollback".
 	$(call pytest,--dist worksteal --quick)
 
-test-slow: packages develop $(VENV)/.stamp-bytecode ## Run the slow trials that make test leaves out.
+test-slow: packages develop $(VENV)/.stamp-bytecode ## Run the slow tests that make test skips.
 	$(call pytest,--dist worksteal -m slow)
 
-# A file stays with one worker, so that what its tests share is set up once.
-test-all: packages develop $(VENV)/.stamp-bytecode ## Run the quick tests and the slow trials, in less time than one after the other.
+# Each file runs on one worker, so that its shared fixtures are set up once.
+test-all: packages develop $(VENV)/.stamp-bytecode ## Run the quick and slow tests together, which is faster than in sequence.
 	$(call pytest,--dist loadfile --no-loadscope-reorder --slow-first)
 
 lab: packages develop ## Prepare the guest kernel of the tests (Debian; as root where packages are missing).
@@ -70,30 +70,30 @@ lab: packages develop ## Prepare the guest kernel of the tests (Debian; as root 
 test-lab: lab ## Boot the guest kernel and run tests/lab/guest in it. ARGS: make test-lab ARGS="-k rxe".
 	@exec $(BIN)/python -m tests.lab.machine $(ARGS)
 
-test-guest: packages develop ## Build a Debian with cloud-init and use it as a person would (as root).
+test-guest: packages develop ## Build a Debian cloud-init image and test it end to end (as root).
 	@tests/install-packages mmdebstrap:mmdebstrap
 	@exec $(BIN)/python -m pytest -v tests/guest/debian_guest.py $(ARGS)
 
-# Each file boots hosts of its own, and its tests build on each other.
+# Each file boots its own hosts, and its tests build on each other.
 define pytest_on_hosts
 @tests/install-packages --only mmdebstrap:mmdebstrap systemd-nspawn:systemd-container
 @$(BIN)/python -m guest
 @exec $(BIN)/python -m pytest -q -rsfE -n 3 --dist loadfile $(1) $(or $(ARGS),tests/host)
 endef
 
-test-host: packages develop ## Install the package on hosts with real systemd, and use it by the manual (as root).
+test-host: packages develop ## Install the package on hosts with real systemd, and follow the manual (as root).
 	$(call pytest_on_hosts,--ignore tests/host/matrix)
 
 test-matrix: export HOST_SUITE ?= trixie
-test-matrix: packages develop ## The same on Debian 13, with a Debian guest, an upgrade and KVM (as root).
+test-matrix: packages develop ## Like test-host on Debian 13, with a Debian guest, an upgrade and KVM (as root).
 	$(pytest_on_hosts)
 
-soak: packages develop ## Kill the node, restart it, and kill machines by the hundred. ARGS="--restarts 100 --starts 300".
+soak: packages develop ## Kill the node, restart it, and kill hundreds of VMs. ARGS="--restarts 100 --starts 300".
 	@$(MAKE) native-test fuzz ARGS=
 	@KILLS=50 $(BIN)/python -m pytest -q -n $(JOBS) $$(grep -rlE 'tests\.sampling|"KILLS"' tests --include='test_*.py')
 	@exec $(BIN)/python -m tests.guest.soak $(ARGS)
 
-bench: packages develop ## Measure. ARGS: make bench ARGS="boot --json" (boot, hde, acp; all: --help).
+bench: packages develop ## Run benchmarks. ARGS: make bench ARGS="boot --json" (boot, hde, acp; all: --help).
 	@exec $(BIN)/python -m bench $(ARGS)
 
 lint: develop ## Check style, types and layers of Python, and the format of C.
@@ -116,7 +116,7 @@ native-test: ## Run the C unit tests: plain, under ASan and UBSan, and under TSa
 fuzz: ## Fuzz the parsers of the C extension with clang. ARGS: make fuzz ARGS="RUNS=10000000".
 	@$(MAKE) -C native/fuzz $(ARGS)
 
-docs: develop ## Rewrite what is generated from the code: references, the schema's snapshot.
+docs: develop ## Regenerate the references and the schema snapshot from the code.
 	@$(BIN)/python -m novacron.database.sqlite.snapshot
 	@$(BIN)/python -m novacron.config.reference >/dev/null
 	@$(BIN)/python -m novacron.cli.reference >/dev/null
@@ -126,7 +126,7 @@ docs: develop ## Rewrite what is generated from the code: references, the schema
 # The development lock is resolved first and constrains the other: one version of everything.
 COMPILE := $(BIN)/uv pip compile --quiet --universal --generate-hashes --python-version 3.11 \
   --no-emit-index-url --no-emit-find-links --no-header
-lock: develop ## Resolve the lock files again after pyproject.toml changed; ARGS="--upgrade" moves on.
+lock: develop ## Resolve the lock files again after pyproject.toml changed; ARGS="--upgrade" upgrades versions.
 	@$(COMPILE) $(ARGS) --extra dev pyproject.toml -o requirements-dev.lock
 	@$(COMPILE) --extra build -c requirements-dev.lock --no-annotate pyproject.toml -o requirements.lock
 
@@ -142,8 +142,8 @@ clean: ## Remove .venv and everything that was built.
 	@rm -rf $(WEB)/page/vendor novacron/_native/*.so novacron/vm/novacron-launcher native/_nc.c native/*.o native/tests/build native/fuzz/build
 	@find novacron native tests bench guest docs -name __pycache__ -type d -prune -exec rm -rf {} +
 
-# The interpreter the environment was made from may be gone since (an upgrade of the system): then
-# the environment is made anew, and everything that depends on it.
+# A system upgrade can remove the environment's interpreter. In that case, recreate the environment
+# and everything that depends on it.
 ifeq ($(shell test -x $(BIN)/python || echo gone),gone)
 .PHONY: $(VENV)/.stamp-python
 endif
@@ -155,7 +155,7 @@ $(VENV)/.stamp-python:
 	@'$(PYTHON)' -m venv --clear $(VENV)
 	@touch $@
 
-# uv takes a fifth of pip's time, but does not read pip's settings: where it fails, pip has its turn.
+# uv takes a fifth of pip's time, but does not read pip's settings: if it fails, fall back to pip.
 locked = $(BIN)/uv pip install --quiet --python $(BIN)/python --compile-bytecode --require-hashes -r $(1) 2>/dev/null \
   || $(PIP) install --quiet --require-hashes -r $(1)
 
@@ -171,7 +171,7 @@ $(VENV)/.stamp-develop: requirements-dev.lock $(VENV)/.stamp-runtime
 	@$(call locked,requirements-dev.lock)
 	@touch $@
 
-# npm may have come since the package was built without the page's libraries.
+# npm may have been installed since the package was built without the web console libraries.
 ifeq ($(shell test -d $(WEB) -a ! -d $(WEB)/page/vendor && echo $(if $(filter test test-slow test-all,$(MAKECMDGOALS)),yes)),yes)
 .PHONY: $(VENV)/.stamp-package
 endif
@@ -185,8 +185,8 @@ $(VENV)/.stamp-package: pyproject.toml setup.py $(NATIVE) $(wildcard $(WEB)/*.js
 	@test -d $(WEB)/page/vendor || echo 'The web page has no consoles: npm is missing, or cannot fetch xterm and noVNC.' >&2
 	@touch $@
 
-# A start that has to compile its own sources takes a third longer, and an environment that forbids
-# Python to write bytecode as it goes would make every start such a one.
+# A start that must compile its sources takes a third longer, and that would be every start where
+# Python is not allowed to write bytecode.
 $(VENV)/.stamp-bytecode: $(shell find novacron -name '*.py' 2>/dev/null) $(VENV)/.stamp-package
 	@$(BIN)/python -m compileall -q -j 0 novacron
 	@touch $@

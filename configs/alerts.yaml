@@ -20,7 +20,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has been degraded for ten minutes"
           description: A component runs on its fallback or is down. `novacron status` shows which, and why.
-          runbook: docs/runbook/alerts.md#a-component-does-not-serve
+          runbook: docs/runbook/alerts.md#a-component-is-unavailable
 
       - alert: NovaCronNodeFailed
         expr: novacron_node_state{state="failed"} == 1
@@ -46,7 +46,7 @@ groups:
         annotations:
           summary: "{{ $labels.component }} of {{ $labels.instance }} is down"
           description: The component is being restarted with back-off; after five minutes the cause is unlikely to be transient.
-          runbook: docs/runbook/alerts.md#a-component-does-not-serve
+          runbook: docs/runbook/alerts.md#a-component-is-unavailable
 
       - alert: NovaCronVoterDown
         expr: novacron_state_votes == 0
@@ -64,7 +64,7 @@ groups:
         annotations:
           summary: "{{ $labels.component }} of {{ $labels.instance }} reports that it is unhealthy"
           description: GET /api/v1/health?depth=deep shows the details.
-          runbook: docs/runbook/alerts.md#a-component-does-not-serve
+          runbook: docs/runbook/alerts.md#a-component-is-unavailable
 
       - alert: NovaCronComponentFlapping
         expr: increase(novacron_component_restorations_total[1h]) > 3
@@ -72,7 +72,7 @@ groups:
         annotations:
           summary: '{{ $labels.component }} of {{ $labels.instance }} was restored {{ $value | printf "%.0f" }} times in an hour'
           description: The component keeps failing after each restart. Check its log.
-          runbook: docs/runbook/alerts.md#a-component-does-not-serve
+          runbook: docs/runbook/alerts.md#a-component-is-unavailable
 
       - alert: NovaCronRestarting
         expr: changes(process_start_time_seconds{job="novacron"}[30m]) > 2
@@ -110,7 +110,7 @@ groups:
         annotations:
           summary: 'the event loop of {{ $labels.instance }} wakes tasks {{ $value | printf "%.1f" }} s late'
           description: The host is short of CPU, or something blocks the loop. Deadlines and health checks suffer first.
-          runbook: docs/runbook/alerts.md#the-host-is-short-of-something
+          runbook: docs/runbook/alerts.md#resources-are-low
 
       - alert: NovaCronThreadsExhausted
         expr: novacron_trio_threads_waiting > 0
@@ -119,7 +119,7 @@ groups:
         annotations:
           summary: "work on {{ $labels.instance }} has waited for a worker thread for two minutes"
           description: Usually a disk or a file system that hangs. Look for processes in state D.
-          runbook: docs/runbook/alerts.md#the-host-is-short-of-something
+          runbook: docs/runbook/alerts.md#resources-are-low
 
       - alert: NovaCronDescriptorsRunningOut
         expr: process_open_fds{job="novacron"} / process_max_fds{job="novacron"} > 0.8
@@ -128,7 +128,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} uses 80 % of its file descriptors"
           description: At the limit it cannot accept connections. Raise LimitNOFILE or find the leak.
-          runbook: docs/runbook/alerts.md#the-host-is-short-of-something
+          runbook: docs/runbook/alerts.md#resources-are-low
 
       - alert: NovaCronMemoryHigh
         expr: process_resident_memory_bytes{job="novacron"} > 1073741824
@@ -137,7 +137,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} uses {{ $value | humanize1024 }}B of memory"
           description: An idle node uses about 100 MiB, and the cache is bounded by cache.max_bytes.
-          runbook: docs/runbook/alerts.md#the-host-is-short-of-something
+          runbook: docs/runbook/alerts.md#resources-are-low
 
       - alert: NovaCronApiErrors
         expr: sum by (instance) (rate(novacron_http_requests_total{listener="api",status=~"5.."}[5m])) > 0.1
@@ -232,7 +232,7 @@ groups:
         annotations:
           summary: "{{ $labels.vm }} on {{ $labels.instance }} was taken over from a lost node"
           description: The VM boots as after a power cut. If it runs from a replica, writes since the last replication round are lost.
-          runbook: docs/runbook/alerts.md#a-machine-was-taken-over
+          runbook: docs/runbook/alerts.md#a-vm-failed-over
 
       - alert: NovaCronPoolFilling
         expr: novacron_pool_free_bytes / novacron_pool_size_bytes < 0.1
@@ -249,7 +249,7 @@ groups:
         annotations:
           summary: "a VM failed to migrate from {{ $labels.instance }}"
           description: The VM stays on its node. `novacron task list --all` shows the reason.
-          runbook: docs/runbook/alerts.md#a-move-failed
+          runbook: docs/runbook/alerts.md#a-migration-failed
 
       - alert: NovaCronReplicaBehind
         expr: time() - (novacron_vm_replica_timestamp_seconds > 0) > 2 * novacron_vm_replica_interval_seconds

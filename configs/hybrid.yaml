@@ -1,11 +1,11 @@
-# A node with near and far peers: a site's own network inside, the internet between sites.
+# A node with local and remote peers: a LAN within each site, the internet between sites.
 # Start it with: python -m novacron.boot --config configs/hybrid.yaml
-# The mode's profile sets the network deadlines: `novacron config show --changed` lists them.
+# The mode's profile sets the network timeouts: `novacron config show --changed` lists them.
 
 dwcp:
   mode: hybrid
   amst:
-    # Near peers would like more, far ones less; the number of streams adapts to each.
+    # A compromise between local peers (larger) and remote ones (smaller). The stream count adapts.
     chunk_bytes: 1048576  # 1 MiB
     streams_max: 64
 
