@@ -90,8 +90,7 @@ class Pages:
         )
 
     def receive(self, wire: int, target: int, memory: Any) -> None:
-        """Decode the stream from socket *wire* into the guest's *memory* and QEMU's socket
-        *target*.
+        """Decode socket *wire* into the guest's *memory* and QEMU's socket *target*.
 
         Raises:
           NativeClosedError: the source disconnected.
