@@ -143,7 +143,7 @@ class Native:
     def result(
         self, ctype: str, what: str, function: Callable[..., int], *arguments: Any
     ) -> Pointer:
-        """Like :meth:`call`, but return the *ctype* output parameter that precedes the error."""
+        """Call a C function as :meth:`call` does, and return its *ctype* output parameter."""
         place = self.ffi.new(f"{ctype} *")
         self.call(what, function, *arguments, place)
         return place[0]

@@ -233,7 +233,7 @@ class Connection:
     async def _read(self) -> bytes:
         return bytes(await self._stream.receive_some(READ))
 
-    # --- Responses------------------------------------------------------------------------------
+    # --- Responses -----------------------------------------------------------------------------
 
     async def _send(self, message: Message) -> None:
         if message["type"] == "http.response.start":

@@ -402,8 +402,7 @@ class Guest:
         """Make QEMU reacquire the disks that it released on saving memory; the VM stays paused.
 
         Only ``cont`` does that, and permits another migration. ``stop`` is already in QEMU's socket
-        by
-        then, so the vCPUs run for an instant even if this node is slow or dies.
+        by then, so the vCPUs run for an instant even if this node is slow or dies.
         """
         self._reactivating = True
         try:
