@@ -182,7 +182,7 @@ class Identity(Component):
         except OSError as exc:
             raise data_directory_error("store the node's identity", path, exc) from exc
         logger.info(
-            "created node identity %s",
+            "initialised node identity %s",
             node_id,
             extra={"node_id": node_id, "adopted": self._configured is not None},
         )

@@ -94,7 +94,7 @@ class Exchange:
     # --- Receiving ------------------------------------------------------------------------------
 
     async def receive(self, limit: int, key: str = "") -> dict[str, Any] | None:
-        """The fields of the next message; None once the client has sent all.
+        """Return the fields of the next message, or None at the end of the request stream.
 
         Raises:
           BodyTooLargeError: the message exceeds *limit* bytes, set by the configuration *key*.

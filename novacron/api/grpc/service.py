@@ -196,7 +196,7 @@ class _Rpc:
 
 
 class _Chunks:
-    """The messages of a call, with the interface of a WebSocket.
+    """Adapts the messages of a gRPC call to the WebSocket interface.
 
     Args:
       first: The message that opened the stream.

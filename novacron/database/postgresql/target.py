@@ -136,7 +136,7 @@ class Target:
         return self.settings.password is not None or self.settings.private_key is not None
 
     def parameters(self, endpoint: Endpoint, address: str | None) -> dict[str, str]:
-        """libpq's parameters for one attempt, secrets included. Blocks on the files of secrets.
+        """Return libpq's parameters for one attempt, including secrets. Blocks to read them.
 
         Args:
           address: the resolved :attr:`Endpoint.host`; libpq's own lookup would block.

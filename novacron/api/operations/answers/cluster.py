@@ -84,11 +84,11 @@ class ClusterNode(MemberView):
     )
     seen_by: list[str] = Field(description="Names of the nodes that have a session with this node.")
     not_seen_by: list[str] = Field(
-        description="Names of the nodes that have no session with this node."
+        description="Names of the nodes without such a session."
     )
     vms: CountedVms | None
     cordoned: bool | None = Field(
-        description="Whether the node is cordoned and accepts no new VMs."
+        description="Whether the node refuses new VMs."
     )
     reason: str | None
     until: float | None = Field(description="When the cordon expires; null if it does not expire.")
@@ -150,7 +150,7 @@ class VmForecast(Answer):
     id: str
     name: str
     restarts_on: str | None = Field(
-        description="The node that would restart the VM; null if none could."
+        description="The VM's new node; null if there is none."
     )
     why: str = Field(description="Why no node could restart the VM; otherwise empty.")
 
@@ -162,7 +162,7 @@ class NodeLoss(Answer):
     name: str
     keeps_quorum: bool = Field(description="Whether the other voters would have a quorum.")
     vms_without_failover: int = Field(
-        description="Number of VMs that would stay down until the node returns."
+        description="VMs that would wait for the node's return."
     )
     vms: list[VmForecast] = Field(description="The node's VMs that have fail-over enabled.")
 
@@ -179,7 +179,7 @@ class RemovedNode(Answer):
     node_id: str
     name: str
     vms: list[str] = Field(
-        description="Names of the node's VMs that have not failed over to another node yet."
+        description="Names of the node's VMs that have not failed over yet."
     )
     fates: list[VmFate] = Field(
         [], description="The outcome for each of those VMs that the cluster has a record of."

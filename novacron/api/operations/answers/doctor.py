@@ -27,6 +27,6 @@ class DoctorReport(Answer):
 
     node: str = Field(description="Name of the node that ran the checks.")
     status: Literal["ok", "warning", "failed"] = Field(
-        description="The worst status among the findings."
+        description="The worst finding's status."
     )
     findings: list[DoctorFinding]

@@ -31,10 +31,10 @@ class LinkFlow(Answer):
     name: str = Field(description="The transfer's id, or the VM's name.")
     rate_bps: float = Field(description="Rate over the last five seconds.")
     held_bps: int = Field(
-        description="Rate limit imposed to meet deadlines and minimum rates; 0 if none."
+        description="Limit imposed for deadlines and minimum rates; 0: none."
     )
     floor_bps: int = Field(
-        description="Minimum rate that other flows leave to this flow; 0 if none."
+        description="Minimum rate reserved for this flow; 0 if none."
     )
     deadline_at: float | None = Field(description="Seconds since the epoch.")
 
@@ -49,15 +49,15 @@ class PredictedLink(Answer):
     )
     rate_bps: float = Field(description="Bytes sent and acknowledged in the last second.")
     measured_at: int | None = Field(
-        description="When the link was last saturated, in seconds since the epoch."
+        description="When last saturated, in epoch seconds."
     )
     band: RateBand | None = Field(
-        description="Predicted rate; null until the link has been saturated."
+        description="Predicted rate; null until first saturated."
     )
     expert: str | None = Field(description="The predictor in use for this link.")
     why: str = Field(description="Why this predictor was chosen, or why there is none.")
     flows: list[LinkFlow] = Field(
-        description="Active flows; empty for a token restricted to specific resources."
+        description="Active flows; empty for a restricted token."
     )
     history: list[LinkSample] = Field(description="Rate samples, oldest first.")
 

@@ -24,7 +24,7 @@ class ReplicaView(Answer):
         description="Name of the node that holds the replica; null until a replica is complete."
     )
     copied_at: float | None = Field(
-        description="Point in time of the replica's data, in seconds since the epoch."
+        description="Time of the replica's data, in epoch seconds."
     )
     sent_bytes: int = Field(description="Bytes sent in the last replication round.")
     why: str = Field(description="Why replication is lagging; otherwise empty.")
@@ -37,7 +37,7 @@ class HeldReplica(Answer):
     name: str = Field(description="Name of the replicated VM.")
     source: str = Field(description="Name of the source node.")
     copied_at: float = Field(
-        description="Point in time of the replica's data, in seconds since the epoch."
+        description="Time of the replica's data, in epoch seconds."
     )
     used_bytes: int = Field(description="Space used in the storage pools.")
 
@@ -95,21 +95,21 @@ class VmSummary(_ListedSettings):
     image: str | None = Field(description="Name of the image that the VM was created from.")
     addresses: list[str] = Field(description="Known IP addresses of the guest.")
     publish: list[PublishedPortView] = Field(
-        description="Guest ports that are forwarded from this host."
+        description="Forwarded guest ports."
     )
     uptime_seconds: float | None = Field(description="Null unless the VM is running.")
     started_at: float | None = Field(
-        description="Seconds since the epoch; null unless the VM is running."
+        description="Epoch seconds; null unless running."
     )
     pid: int | None = Field(description="QEMU's process id; null unless the VM is running.")
     accelerator: str | None = Field(
-        description="kvm, or tcg for emulation; null unless the VM is running."
+        description="kvm or tcg (emulation); null unless running."
     )
     wanted: Literal["running", "stopped"] = Field(
-        description="The desired state, as last requested by an operator."
+        description="The VM's desired state."
     )
     restart_needed: bool = Field(
-        False, description="Whether a settings change takes effect only at the next start."
+        False, description="Whether a change awaits the next start."
     )
     exposed: str = Field(
         "",
@@ -120,13 +120,13 @@ class VmSummary(_ListedSettings):
         description="Interval at which the VM's disks are replicated to another node; null if disabled.",
     )
     replica: ReplicaView | None = Field(
-        None, description="Replication status; null if replication is disabled."
+        None, description="Null if replication is disabled."
     )
     taken_from: str | None = Field(
-        None, description="Name of the lost node that the VM failed over from."
+        None, description="The node that the VM failed over from."
     )
     taken_at: float | None = Field(
-        None, description="Time of the fail-over, in seconds since the epoch."
+        None, description="Fail-over time, in epoch seconds."
     )
     taken_replica_at: float | None = Field(
         None,
@@ -162,7 +162,7 @@ class NicView(Answer):
     """A NIC of a VM."""
 
     kind: Literal["user", "bridge"] = Field(
-        description="user: user-mode networking, with NAT through this host."
+        description="user: NAT through this host."
     )
     bridge: str | None
     mac: str
@@ -174,11 +174,11 @@ class SnapshotView(Answer):
     name: str
     created_at: float = Field(description="Seconds since the epoch.")
     memory: bool = Field(
-        description="Whether the snapshot includes RAM, so that the VM is restored running."
+        description="Whether it includes RAM, so the VM is restored running."
     )
     size_bytes: int
     current: bool = Field(
-        description="Whether the VM's disks are currently based on this snapshot."
+        description="Whether the VM's disks are based on this snapshot."
     )
 
 
@@ -243,7 +243,7 @@ class Task(Answer):
     subject: str = Field(description="Name of the VM or image.")
     state: Literal["waiting", "running", "done", "failed", "cancelled"]
     version: int = Field(
-        description="Increases with each change; use it to wait for the next change."
+        description="Increases with each change; used to wait for the next."
     )
     progress: TaskProgress
     created_at: float = Field(description="Seconds since the epoch, like all task times.")
@@ -302,12 +302,12 @@ class ClusterImage(Image):
     """An image with all its copies. `id` and `pool` refer to one copy: this node's, if it has one."""
 
     reference: str = Field(
-        description="The image's name; NAME@NODE or its id if the name is ambiguous."
+        description="The image's name; NAME@NODE or its id if ambiguous."
     )
     nodes: list[str] = Field(description="Names of the nodes that have a copy.")
     copies: list[ImageCopy]
     uses: list[str] = Field(
-        description="VMs, replicas and trash entries that use the image, each with its node."
+        description="VMs, replicas and trash entries, each with its node."
     )
 
 
@@ -331,7 +331,7 @@ class Pool(Answer):
     shared: bool = Field(description="Whether all nodes mount the pool.")
     state: str = Field(description="available; absent: not mounted; new: empty and never used.")
     id: str | None = Field(
-        description="The pool id that the node expects to find in the directory."
+        description="The pool id that the node expects in the directory."
     )
     size_bytes: int | None = Field(description="Null while the pool is absent.")
     free_bytes: int | None = Field(description="Null while the pool is absent.")
@@ -364,7 +364,7 @@ class EventList(Answer):
     events: list[EventView]
     next: int = Field(description="Pass this as `after` in the next request.")
     lost: bool = Field(
-        description="Whether some events after the requested number are no longer available."
+        description="Whether events after the requested number were discarded."
     )
 
 
@@ -431,7 +431,7 @@ class MovePlan(Answer):
     disk_bytes: int = Field(description="Space that the VM's disks use on the source.")
     snapshot_bytes: int = Field(description="Size of the VM's snapshots.")
     image_bytes: int = Field(
-        description="Size of the images that must be copied to the destination first."
+        description="Size of the images that the destination needs first."
     )
     link_bytes_per_second: float | None = Field(
         description="Current rate to the destination. This and the following fields are null if `fits` is false."
@@ -488,7 +488,7 @@ class Qemu(Answer):
 class Capacity(Answer):
     """A host's capacity for VMs, and how much of it is committed."""
 
-    cordoned: bool = Field(description="Whether the node is cordoned and accepts no new VMs.")
+    cordoned: bool = Field(description="Whether the node refuses new VMs.")
     reason: str
     until: float | None = Field(
         None,
@@ -496,7 +496,7 @@ class Capacity(Answer):
     )
     memory_bytes: int = Field(description="The host's memory.")
     memory_committed_bytes: int = Field(
-        description="Memory committed to running VMs and to migrations in progress."
+        description="Held by running VMs and by migrations."
     )
     memory_limit_bytes: int = Field(description="Total memory that running VMs may use.")
     cpus: int

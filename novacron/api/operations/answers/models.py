@@ -13,10 +13,10 @@ class MlQuality(Answer):
     samples: int
     loss: float | None
     simple_loss: float | None = Field(
-        description="Loss of the best baseline heuristic on the same samples."
+        description="The best heuristic's loss on these samples."
     )
     coverage: float | None = Field(
-        description="Fraction of samples between the predicted 10 % and 90 % quantiles."
+        description="Fraction of samples in the 10-90 % interval."
     )
     latency_seconds: float | None
 
@@ -26,7 +26,7 @@ class MlVersion(Answer):
 
     version: str = Field(description="A version number, or `shipped` for the bundled version.")
     card: Object = Field(
-        description="The model card: training data, licence, date, metrics and sha256."
+        description="Model card: data, licence, date, metrics and sha256."
     )
     problem: str = Field(description="Why the version is unusable; otherwise empty.")
 

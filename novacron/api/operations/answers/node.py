@@ -22,7 +22,7 @@ class NodeStatus(Answer):
     ready_seconds: float | None = Field(description="Time from process start to READY.")
     addresses: dict[str, str] = Field(description="Listen addresses, by service.")
     degraded: list[Object] = Field(
-        description="Components that the node is running without, and why."
+        description="Unavailable components, and why."
     )
     warnings: list[str]
     components: dict[str, int] = Field(description="Number of components in each state.")
@@ -78,7 +78,7 @@ class ComponentView(Answer):
     wants: list[str] = Field(description="Optional dependencies.")
     attempts: int = Field(description="Number of start attempts.")
     restorations: int = Field(
-        description="How many times the component recovered while the node was running."
+        description="Number of recoveries since the node started."
     )
     start_seconds: float | None
     failure: Object | None = Field(description="The last failure: what, why, remedy, key.")
@@ -105,7 +105,7 @@ class BootReport(Answer):
     boot_id: str
     state: str
     seconds: float | None = Field(
-        description="Time to READY or to failure; null while the node is booting."
+        description="Time to READY or failure; null while booting."
     )
     phases: list[Object]
     components: list[Object]
@@ -203,7 +203,7 @@ class MemberView(Answer):
     address: str = Field(description="The node's listen address; empty if unknown.")
     state: Literal["this node", "connected", "no session", "id in use twice"]
     seen_seconds: float = Field(
-        description="Time since any node last had a session with this node."
+        description="Time since any peer last saw the node."
     )
 
 
@@ -230,7 +230,7 @@ class OtherNode(Answer):
     node_id: str
     name: str
     cannot_vote: str = Field(
-        description="Why the node cannot become a voter, and the remedy; empty if it can."
+        description="Why the node cannot vote, and the remedy; else empty."
     )
 
 
@@ -239,7 +239,7 @@ class AuthorityView(Answer):
 
     holders: list[str] = Field(description="Names of the reachable nodes that hold the key.")
     warning: str = Field(
-        description="A warning if fewer than two nodes hold the key; otherwise empty."
+        description="Set if fewer than two nodes hold the key; else empty."
     )
 
 

@@ -25,7 +25,7 @@ class StageSeconds(Answer):
     encode: float = Field(description="Compression.")
     seal: float = Field(description="Encryption.")
     decode: float = Field(
-        description="On the receiver: decompression, delta decoding and checksums."
+        description="Decoding and checksumming on the receiver."
     )
 
 
@@ -48,7 +48,7 @@ class CodingReport(Answer):
 
     bytes: int = Field(description="Bytes of content, zeros included.")
     wire_bytes: int = Field(
-        description="Bytes after encoding, without headers and authentication tags."
+        description="Bytes after encoding, without headers and tags."
     )
     ratio: float | None = Field(
         description="Non-zero content bytes divided by wire_bytes; null if nothing was sent."
@@ -85,7 +85,7 @@ class Transfer(Answer):
 
     id: str
     direction: Literal["send", "receive"] = Field(
-        description="The direction as requested on this node."
+        description="As requested on this node."
     )
     role: Literal["sender", "receiver"]
     peer: str = Field(description="Id of the other node.")
@@ -109,7 +109,7 @@ class Transfer(Answer):
     bytes_zero: int = Field(description="Content bytes in holes.")
     bytes_resent: int = Field(description="Content bytes sent more than once.")
     wire_bytes: int = Field(
-        description="Bytes on the wire, including headers, authentication tags and retransmissions."
+        description="Bytes sent, with headers, tags and retransmissions."
     )
     rate_bps: float = Field(description="Content bytes per second, over the last five seconds.")
     eta_seconds: float | None = Field(description="Estimated time remaining; null if unknown.")
@@ -130,7 +130,7 @@ class Transfer(Answer):
     )
     skipped: list[FileFault] = Field(description="The first few skipped entries.")
     wire_rate_bps: float = Field(
-        description="Bytes per second on the wire, over the last five seconds."
+        description="Bytes per second on the wire, over the last 5 s."
     )
     coding: CodingReport = Field(description="Encoding or decoding statistics.")
     bytes_deduplicated: int = Field(

@@ -23,7 +23,7 @@ class TokenView(Answer):
         description="Until when the secret from before the last rotation is still accepted."
     )
     scope: Scope = Field(
-        description="Whether the token is valid on one node or in the whole cluster."
+        description="Where the token is valid."
     )
     created_by: str | None = Field(None, description="Who created the token; cluster tokens only.")
 
@@ -33,7 +33,7 @@ class TokenList(Answer):
 
     tokens: list[TokenView]
     cluster_unavailable: str | None = Field(
-        None, description="Why cluster tokens could not be listed."
+        None, description="Why cluster tokens are missing."
     )
 
 
@@ -76,7 +76,7 @@ class Joined(Answer):
     )
     not_after: str
     left_out: list[str] = Field(
-        description="Requested names that were omitted because they belong to another node."
+        description="Requested names that belong to another node."
     )
     node_name: str = Field(description="The name that the token was bound to; empty for none.")
     notes: list[str] = Field(
@@ -101,7 +101,7 @@ class CreatedJoinToken(Answer):
     expires: str
     node_name: str | None
     any_voter: bool = Field(
-        description="Whether all voters accept the token; otherwise only this node does."
+        description="Whether all voters accept the token, or only this node."
     )
 
 
