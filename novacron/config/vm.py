@@ -8,7 +8,7 @@ from novacron.config.section import FilePath, Seconds, Section, Size
 
 
 class VmSettings(Section):
-    """Virtual machines of this host."""
+    """VMs on this host."""
 
     accelerator: Literal["auto", "kvm", "tcg"] = Field(
         "auto",
@@ -58,7 +58,7 @@ class VmSettings(Section):
     user: str | None = Field(
         None,
         max_length=32,
-        description="User that QEMU runs as if the node runs as root. Unset: novacron-vm if it exists, otherwise the user `nobody`, provided that user can access the data directory.",
+        description="User that QEMU runs as when the node runs as root. Unset: novacron-vm if it exists, otherwise the user `nobody`, provided that user can access the data directory.",
     )
 
 

@@ -83,13 +83,9 @@ class ClusterNode(MemberView):
         description="Time of the node's last response, in seconds since the epoch; null for this node."
     )
     seen_by: list[str] = Field(description="Names of the nodes that have a session with this node.")
-    not_seen_by: list[str] = Field(
-        description="Names of the nodes without such a session."
-    )
+    not_seen_by: list[str] = Field(description="Names of the nodes without such a session.")
     vms: CountedVms | None
-    cordoned: bool | None = Field(
-        description="Whether the node refuses new VMs."
-    )
+    cordoned: bool | None = Field(description="Whether the node refuses new VMs.")
     reason: str | None
     until: float | None = Field(description="When the cordon expires; null if it does not expire.")
     memory_limit_bytes: int | None = Field(description="Total memory that running VMs may use.")
@@ -149,9 +145,7 @@ class VmForecast(Answer):
 
     id: str
     name: str
-    restarts_on: str | None = Field(
-        description="The VM's new node; null if there is none."
-    )
+    restarts_on: str | None = Field(description="The VM's new node; null if there is none.")
     why: str = Field(description="Why no node could restart the VM; otherwise empty.")
 
 
@@ -161,9 +155,7 @@ class NodeLoss(Answer):
     node_id: str
     name: str
     keeps_quorum: bool = Field(description="Whether the other voters would have a quorum.")
-    vms_without_failover: int = Field(
-        description="VMs that would wait for the node's return."
-    )
+    vms_without_failover: int = Field(description="VMs that would wait for the node's return.")
     vms: list[VmForecast] = Field(description="The node's VMs that have fail-over enabled.")
 
 
@@ -178,9 +170,7 @@ class RemovedNode(Answer):
 
     node_id: str
     name: str
-    vms: list[str] = Field(
-        description="Names of the node's VMs that have not failed over yet."
-    )
+    vms: list[str] = Field(description="Names of the node's VMs that have not failed over yet.")
     fates: list[VmFate] = Field(
         [], description="The outcome for each of those VMs that the cluster has a record of."
     )

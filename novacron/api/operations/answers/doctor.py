@@ -26,7 +26,5 @@ class DoctorReport(Answer):
     """The results of all checks on one host."""
 
     node: str = Field(description="Name of the node that ran the checks.")
-    status: Literal["ok", "warning", "failed"] = Field(
-        description="The worst finding's status."
-    )
+    status: Literal["ok", "warning", "failed"] = Field(description="The worst finding's status.")
     findings: list[DoctorFinding]

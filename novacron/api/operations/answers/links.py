@@ -30,12 +30,8 @@ class LinkFlow(Answer):
     kind: Literal["transfer", "move"] = Field(description="transfer: files. move: a VM migration.")
     name: str = Field(description="The transfer's id, or the VM's name.")
     rate_bps: float = Field(description="Rate over the last five seconds.")
-    held_bps: int = Field(
-        description="Limit imposed for deadlines and minimum rates; 0: none."
-    )
-    floor_bps: int = Field(
-        description="Minimum rate reserved for this flow; 0 if none."
-    )
+    held_bps: int = Field(description="Limit imposed for deadlines and minimum rates; 0: none.")
+    floor_bps: int = Field(description="Minimum rate reserved for this flow; 0 if none.")
     deadline_at: float | None = Field(description="Seconds since the epoch.")
 
 
@@ -48,17 +44,11 @@ class PredictedLink(Answer):
         description="The bottleneck in the last second. full: the link. sending: the sender."
     )
     rate_bps: float = Field(description="Bytes sent and acknowledged in the last second.")
-    measured_at: int | None = Field(
-        description="When last saturated, in epoch seconds."
-    )
-    band: RateBand | None = Field(
-        description="Predicted rate; null until first saturated."
-    )
+    measured_at: int | None = Field(description="When last saturated, in epoch seconds.")
+    band: RateBand | None = Field(description="Predicted rate; null until first saturated.")
     expert: str | None = Field(description="The predictor in use for this link.")
     why: str = Field(description="Why this predictor was chosen, or why there is none.")
-    flows: list[LinkFlow] = Field(
-        description="Active flows; empty for a restricted token."
-    )
+    flows: list[LinkFlow] = Field(description="Active flows; empty for a restricted token.")
     history: list[LinkSample] = Field(description="Rate samples, oldest first.")
 
 

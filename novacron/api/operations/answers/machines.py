@@ -23,9 +23,7 @@ class ReplicaView(Answer):
     node: str | None = Field(
         description="Name of the node that holds the replica; null until a replica is complete."
     )
-    copied_at: float | None = Field(
-        description="Time of the replica's data, in epoch seconds."
-    )
+    copied_at: float | None = Field(description="Time of the replica's data, in epoch seconds.")
     sent_bytes: int = Field(description="Bytes sent in the last replication round.")
     why: str = Field(description="Why replication is lagging; otherwise empty.")
 
@@ -36,9 +34,7 @@ class HeldReplica(Answer):
     id: str = Field(description="Id of the replicated VM.")
     name: str = Field(description="Name of the replicated VM.")
     source: str = Field(description="Name of the source node.")
-    copied_at: float = Field(
-        description="Time of the replica's data, in epoch seconds."
-    )
+    copied_at: float = Field(description="Time of the replica's data, in epoch seconds.")
     used_bytes: int = Field(description="Space used in the storage pools.")
 
 
@@ -94,23 +90,13 @@ class VmSummary(_ListedSettings):
     why: str = Field(description="Why the VM is in this state, if notable; otherwise empty.")
     image: str | None = Field(description="Name of the image that the VM was created from.")
     addresses: list[str] = Field(description="Known IP addresses of the guest.")
-    publish: list[PublishedPortView] = Field(
-        description="Forwarded guest ports."
-    )
+    publish: list[PublishedPortView] = Field(description="Forwarded guest ports.")
     uptime_seconds: float | None = Field(description="Null unless the VM is running.")
-    started_at: float | None = Field(
-        description="Epoch seconds; null unless running."
-    )
+    started_at: float | None = Field(description="Epoch seconds; null unless running.")
     pid: int | None = Field(description="QEMU's process id; null unless the VM is running.")
-    accelerator: str | None = Field(
-        description="kvm or tcg (emulation); null unless running."
-    )
-    wanted: Literal["running", "stopped"] = Field(
-        description="The VM's desired state."
-    )
-    restart_needed: bool = Field(
-        False, description="Whether a change awaits the next start."
-    )
+    accelerator: str | None = Field(description="kvm or tcg (emulation); null unless running.")
+    wanted: Literal["running", "stopped"] = Field(description="The VM's desired state.")
+    restart_needed: bool = Field(False, description="Whether a change awaits the next start.")
     exposed: str = Field(
         "",
         description="Why the VM could not fail over now although on_node_loss is restart; otherwise empty.",
@@ -119,15 +105,9 @@ class VmSummary(_ListedSettings):
         None,
         description="Interval at which the VM's disks are replicated to another node; null if disabled.",
     )
-    replica: ReplicaView | None = Field(
-        None, description="Null if replication is disabled."
-    )
-    taken_from: str | None = Field(
-        None, description="The node that the VM failed over from."
-    )
-    taken_at: float | None = Field(
-        None, description="Fail-over time, in epoch seconds."
-    )
+    replica: ReplicaView | None = Field(None, description="Null if replication is disabled.")
+    taken_from: str | None = Field(None, description="The node that the VM failed over from.")
+    taken_at: float | None = Field(None, description="Fail-over time, in epoch seconds.")
     taken_replica_at: float | None = Field(
         None,
         description="Point in time of the replica's data, if the VM failed over from a replica.",
@@ -161,9 +141,7 @@ class DiskView(Answer):
 class NicView(Answer):
     """A NIC of a VM."""
 
-    kind: Literal["user", "bridge"] = Field(
-        description="user: NAT through this host."
-    )
+    kind: Literal["user", "bridge"] = Field(description="user: NAT through this host.")
     bridge: str | None
     mac: str
 
@@ -173,13 +151,9 @@ class SnapshotView(Answer):
 
     name: str
     created_at: float = Field(description="Seconds since the epoch.")
-    memory: bool = Field(
-        description="Whether it includes RAM, so the VM is restored running."
-    )
+    memory: bool = Field(description="Whether it includes RAM, so the VM is restored running.")
     size_bytes: int
-    current: bool = Field(
-        description="Whether the VM's disks are based on this snapshot."
-    )
+    current: bool = Field(description="Whether the VM's disks are based on this snapshot.")
 
 
 class Sockets(Answer):
@@ -242,9 +216,7 @@ class Task(Answer):
     kind: str = Field(description="vm.create, image.import, …")
     subject: str = Field(description="Name of the VM or image.")
     state: Literal["waiting", "running", "done", "failed", "cancelled"]
-    version: int = Field(
-        description="Increases with each change; used to wait for the next."
-    )
+    version: int = Field(description="Increases with each change; used to wait for the next.")
     progress: TaskProgress
     created_at: float = Field(description="Seconds since the epoch, like all task times.")
     started_at: float | None
@@ -301,14 +273,10 @@ class ImageCopy(Answer):
 class ClusterImage(Image):
     """An image with all its copies. `id` and `pool` refer to one copy: this node's, if it has one."""
 
-    reference: str = Field(
-        description="The image's name; NAME@NODE or its id if ambiguous."
-    )
+    reference: str = Field(description="The image's name; NAME@NODE or its id if ambiguous.")
     nodes: list[str] = Field(description="Names of the nodes that have a copy.")
     copies: list[ImageCopy]
-    uses: list[str] = Field(
-        description="VMs, replicas and trash entries, each with its node."
-    )
+    uses: list[str] = Field(description="VMs, replicas and trash entries, each with its node.")
 
 
 class ClusterImageList(Answer):
@@ -330,9 +298,7 @@ class Pool(Answer):
     path: str
     shared: bool = Field(description="Whether all nodes mount the pool.")
     state: str = Field(description="available; absent: not mounted; new: empty and never used.")
-    id: str | None = Field(
-        description="The pool id that the node expects in the directory."
-    )
+    id: str | None = Field(description="The pool id that the node expects in the directory.")
     size_bytes: int | None = Field(description="Null while the pool is absent.")
     free_bytes: int | None = Field(description="Null while the pool is absent.")
     why: str = Field(description="Why the pool is unusable; otherwise empty.")
@@ -363,9 +329,7 @@ class EventList(Answer):
 
     events: list[EventView]
     next: int = Field(description="Pass this as `after` in the next request.")
-    lost: bool = Field(
-        description="Whether events after the requested number were discarded."
-    )
+    lost: bool = Field(description="Whether events after the requested number were discarded.")
 
 
 class Executed(Answer):
@@ -430,9 +394,7 @@ class MovePlan(Answer):
     )
     disk_bytes: int = Field(description="Space that the VM's disks use on the source.")
     snapshot_bytes: int = Field(description="Size of the VM's snapshots.")
-    image_bytes: int = Field(
-        description="Size of the images that the destination needs first."
-    )
+    image_bytes: int = Field(description="Size of the images that the destination needs first.")
     link_bytes_per_second: float | None = Field(
         description="Current rate to the destination. This and the following fields are null if `fits` is false."
     )
@@ -495,9 +457,7 @@ class Capacity(Answer):
         description="When the cordon expires, in seconds since the epoch; null if it does not expire.",
     )
     memory_bytes: int = Field(description="The host's memory.")
-    memory_committed_bytes: int = Field(
-        description="Held by running VMs and by migrations."
-    )
+    memory_committed_bytes: int = Field(description="Held by running VMs and by migrations.")
     memory_limit_bytes: int = Field(description="Total memory that running VMs may use.")
     cpus: int
     cpus_committed: int

@@ -12,12 +12,8 @@ class MlQuality(Answer):
 
     samples: int
     loss: float | None
-    simple_loss: float | None = Field(
-        description="The best heuristic's loss on these samples."
-    )
-    coverage: float | None = Field(
-        description="Fraction of samples in the 10-90 % interval."
-    )
+    simple_loss: float | None = Field(description="The best heuristic's loss on these samples.")
+    coverage: float | None = Field(description="Fraction of samples in the 10-90 % interval.")
     latency_seconds: float | None
 
 
@@ -25,9 +21,7 @@ class MlVersion(Answer):
     """One version of a model."""
 
     version: str = Field(description="A version number, or `shipped` for the bundled version.")
-    card: Object = Field(
-        description="Model card: data, licence, date, metrics and sha256."
-    )
+    card: Object = Field(description="Model card: data, licence, date, metrics and sha256.")
     problem: str = Field(description="Why the version is unusable; otherwise empty.")
 
 

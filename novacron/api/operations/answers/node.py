@@ -21,9 +21,7 @@ class NodeStatus(Answer):
     uptime_seconds: float
     ready_seconds: float | None = Field(description="Time from process start to READY.")
     addresses: dict[str, str] = Field(description="Listen addresses, by service.")
-    degraded: list[Object] = Field(
-        description="Unavailable components, and why."
-    )
+    degraded: list[Object] = Field(description="Unavailable components, and why.")
     warnings: list[str]
     components: dict[str, int] = Field(description="Number of components in each state.")
     vms: Object | None = Field(
@@ -77,9 +75,7 @@ class ComponentView(Answer):
     requires: list[str]
     wants: list[str] = Field(description="Optional dependencies.")
     attempts: int = Field(description="Number of start attempts.")
-    restorations: int = Field(
-        description="Number of recoveries since the node started."
-    )
+    restorations: int = Field(description="Number of recoveries since the node started.")
     start_seconds: float | None
     failure: Object | None = Field(description="The last failure: what, why, remedy, key.")
     figures: Object | None = Field(
@@ -104,9 +100,7 @@ class BootReport(Answer):
     version: int = Field(description="The version of this format.")
     boot_id: str
     state: str
-    seconds: float | None = Field(
-        description="Time to READY or failure; null while booting."
-    )
+    seconds: float | None = Field(description="Time to READY or failure; null while booting.")
     phases: list[Object]
     components: list[Object]
 
@@ -202,9 +196,7 @@ class MemberView(Answer):
     name: str
     address: str = Field(description="The node's listen address; empty if unknown.")
     state: Literal["this node", "connected", "no session", "id in use twice"]
-    seen_seconds: float = Field(
-        description="Time since any peer last saw the node."
-    )
+    seen_seconds: float = Field(description="Time since any peer last saw the node.")
 
 
 class NodeList(Answer):
@@ -229,18 +221,14 @@ class OtherNode(Answer):
 
     node_id: str
     name: str
-    cannot_vote: str = Field(
-        description="Why the node cannot vote, and the remedy; else empty."
-    )
+    cannot_vote: str = Field(description="Why the node cannot vote, and the remedy; else empty.")
 
 
 class AuthorityView(Answer):
     """The nodes that hold the cluster CA's private key."""
 
     holders: list[str] = Field(description="Names of the reachable nodes that hold the key.")
-    warning: str = Field(
-        description="Set if fewer than two nodes hold the key; else empty."
-    )
+    warning: str = Field(description="Set if fewer than two nodes hold the key; else empty.")
 
 
 class ClusterView(Answer):

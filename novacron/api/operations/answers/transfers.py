@@ -24,9 +24,7 @@ class StageSeconds(Answer):
     delta: float = Field(description="Delta encoding.")
     encode: float = Field(description="Compression.")
     seal: float = Field(description="Encryption.")
-    decode: float = Field(
-        description="Decoding and checksumming on the receiver."
-    )
+    decode: float = Field(description="Decoding and checksumming on the receiver.")
 
 
 class CodingDecision(Answer):
@@ -47,9 +45,7 @@ class CodingReport(Answer):
     """Encoding statistics of a transferred object, over all attempts."""
 
     bytes: int = Field(description="Bytes of content, zeros included.")
-    wire_bytes: int = Field(
-        description="Bytes after encoding, without headers and tags."
-    )
+    wire_bytes: int = Field(description="Bytes after encoding, without headers and tags.")
     ratio: float | None = Field(
         description="Non-zero content bytes divided by wire_bytes; null if nothing was sent."
     )
@@ -84,9 +80,7 @@ class Transfer(Answer):
     """
 
     id: str
-    direction: Literal["send", "receive"] = Field(
-        description="As requested on this node."
-    )
+    direction: Literal["send", "receive"] = Field(description="As requested on this node.")
     role: Literal["sender", "receiver"]
     peer: str = Field(description="Id of the other node.")
     state: str = Field(
@@ -108,9 +102,7 @@ class Transfer(Answer):
     bytes_moved: int = Field(description="Content bytes sent over the link.")
     bytes_zero: int = Field(description="Content bytes in holes.")
     bytes_resent: int = Field(description="Content bytes sent more than once.")
-    wire_bytes: int = Field(
-        description="Bytes sent, with headers, tags and retransmissions."
-    )
+    wire_bytes: int = Field(description="Bytes sent, with headers, tags and retransmissions.")
     rate_bps: float = Field(description="Content bytes per second, over the last five seconds.")
     eta_seconds: float | None = Field(description="Estimated time remaining; null if unknown.")
     streams: int
@@ -129,9 +121,7 @@ class Transfer(Answer):
         description="Number of skipped directory entries: links, pipes, sockets, devices, and names that the peer would reject."
     )
     skipped: list[FileFault] = Field(description="The first few skipped entries.")
-    wire_rate_bps: float = Field(
-        description="Bytes per second on the wire, over the last 5 s."
-    )
+    wire_rate_bps: float = Field(description="Bytes per second on the wire, over the last 5 s.")
     coding: CodingReport = Field(description="Encoding or decoding statistics.")
     bytes_deduplicated: int = Field(
         description="Bytes not sent because the receiver already had them in other files."

@@ -22,9 +22,7 @@ class TokenView(Answer):
     former_until: str | None = Field(
         description="Until when the secret from before the last rotation is still accepted."
     )
-    scope: Scope = Field(
-        description="Where the token is valid."
-    )
+    scope: Scope = Field(description="Where the token is valid.")
     created_by: str | None = Field(None, description="Who created the token; cluster tokens only.")
 
 
@@ -32,9 +30,7 @@ class TokenList(Answer):
     """Tokens, oldest first."""
 
     tokens: list[TokenView]
-    cluster_unavailable: str | None = Field(
-        None, description="Why cluster tokens are missing."
-    )
+    cluster_unavailable: str | None = Field(None, description="Why cluster tokens are missing.")
 
 
 class CreatedToken(Answer):
@@ -75,9 +71,7 @@ class Joined(Answer):
         description="All trusted CA certificates, followed by the trust list if there is one."
     )
     not_after: str
-    left_out: list[str] = Field(
-        description="Requested names that belong to another node."
-    )
+    left_out: list[str] = Field(description="Requested names that belong to another node.")
     node_name: str = Field(description="The name that the token was bound to; empty for none.")
     notes: list[str] = Field(
         description="For the operator: what to do about an earlier node with this host's name or address."
@@ -100,9 +94,7 @@ class CreatedJoinToken(Answer):
     authority: str = Field(description="SHA-256 of the CA's public key.")
     expires: str
     node_name: str | None
-    any_voter: bool = Field(
-        description="Whether all voters accept the token, or only this node."
-    )
+    any_voter: bool = Field(description="Whether all voters accept the token, or only this node.")
 
 
 class RevokedCertificates(Answer):
