@@ -1,7 +1,7 @@
-// Shows the view that the address names, and keeps it current.
+// Renders the view that the URL hash names, and keeps it up to date.
 //
-// A view is a file of views/. Its default export takes the rest of the address and returns
-// `{title, load(), render(loaded)}`, and `every`: milliseconds between two loads, if not the usual.
+// A view is a module in views/. Its default export takes the rest of the hash and returns
+// `{title, load(), render(loaded)}`, and optionally `every`, its poll interval in milliseconds.
 
 import { connection, get, getOptional, isTemporary, openSocket, sleep, user } from "./parts/api.js";
 import { h, refresh, update } from "./parts/dom.js";
@@ -9,7 +9,7 @@ import { moment } from "./parts/format.js";
 import { navigation, SECTIONS } from "./parts/navigation.js";
 import { empty, heading, problem } from "./parts/widgets.js";
 
-// Not every change is an event.
+// Views also poll, because not every change emits an event.
 const EVERY = 4000;
 const SHORTEST_PAUSE = 400;
 const RETRY_MS = 2000;
@@ -20,10 +20,10 @@ const next = (name) => new Promise((resolve) => addEventListener(name, resolve, 
 let current = null;
 
 function showFailure(title, error) {
-  update(main, [heading(title), problem(error, isTemporary(error) ? "Trying again…" : "Load the page again.")]);
+  update(main, [heading(title), problem(error, isTemporary(error) ? "Retrying…" : "Reload the page.")]);
 }
 
-/** The result of `read`, however long the node is away. */
+/** Return the result of `read`, retrying for as long as the node is unavailable. */
 async function patiently(read, failed) {
   for (; ; await sleep(RETRY_MS)) {
     try {
@@ -39,7 +39,7 @@ function draw() {
   const { view, loaded, loadedAt, error } = current;
   update(main, [
     !loaded && heading(view.title),
-    error && problem(error, `Trying again…${loaded ? ` What follows is as of ${moment(loadedAt)}.` : ""}`),
+    error && problem(error, `Retrying…${loaded ? ` Showing data from ${moment(loadedAt)}.` : ""}`),
     loaded && h("div", { key: "view", class: "view" }, view.render(loaded)),
   ]);
 }
@@ -47,7 +47,7 @@ function draw() {
 const forbidden = ({ title, role }) => ({
   title,
   load: async () => true,
-  render: () => [heading(title), empty(`This view needs a token with the role ${role}.`)],
+  render: () => [heading(title), empty(`This view requires a token with the ${role} role.`)],
 });
 
 async function viewOf(section, rest) {
@@ -56,7 +56,7 @@ async function viewOf(section, rest) {
   return (await import(`./views/${(rest[0] && detail) || section}.js`)).default(...rest.map(decodeURIComponent));
 }
 
-/** A browser never fetches a module again that has failed once. If the node was away, only loading anew helps. */
+/** Handle a failed import. Browsers never retry one, so reload the page after a node outage. */
 async function recover(shown, title, cause) {
   let wasAway = false;
   const show = (error) => shown === current && showFailure(title, error);
@@ -95,7 +95,7 @@ async function open() {
     }
     document.title = `${shown.view.title} · NovaCron`;
     draw();
-    // A node that is slow to answer is asked less often, however many events come.
+    // Poll a slow node less often, however many events arrive.
     await sleep(Math.min(SHORTEST_PAUSE + performance.now() - began, EVERY));
     const every = shown.error && isTemporary(shown.error) ? RETRY_MS : (shown.view.every ?? EVERY);
     await Promise.race([changed, sleep(every - SHORTEST_PAUSE)]);
@@ -114,7 +114,7 @@ function followEvents(pause = 1000) {
     connection.interrupted = code !== CLOSED_FOR_TOKEN;
     refresh();
     await sleep(pause);
-    // Waits for a new login too: each stream that is opened without one is a denial in the audit log.
+    // Also waits for a new login: opening the stream without one logs a denial in the audit log.
     await get("/version").catch(() => {});
     followEvents(Math.min(2 * pause, 60000));
   };

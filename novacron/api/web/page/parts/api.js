@@ -1,49 +1,49 @@
-// Calls to the node. The browser adds the cookie, which no script can read.
+// REST client. The browser adds the session cookie, which scripts cannot read.
 
 // Relative to the page: a reverse proxy may serve the node below any path.
 const PREFIX = new URL("api/v1", document.baseURI).href;
 const UNAVAILABLE = [502, 503, 504];
 
-/** Who is logged in, as /whoami says, and `node`: the name of the node that serves the page. */
+/** The logged-in user from /whoami, plus `node`, the name of the node that serves the page. */
 export const user = {};
 
-/** `interrupted`: the node may have restarted, which ends all logins. `login`: pending while the user logs in again. */
+/** `interrupted`: the node may have restarted, ending all sessions. `login`: a pending login. */
 export const connection = { interrupted: false, login: null };
 
 export const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 
-/** A template for paths that escapes what is put in. */
+/** Template tag that URL-encodes the values in a path. */
 export const path = (parts, ...values) => String.raw(parts, ...values.map(encodeURIComponent));
 
-/** What stands before the path of a call that `node` is to answer; none: the node of this page. */
+/** Return the path prefix that forwards a request to `node`; empty for the local node. */
 export const on = (node) => (node ? path`/nodes/${node}` : "");
 
-/** Whether the same read may succeed later: this node, or the one that it asked, may be restarting. */
+/** Return whether a retry may succeed: the node, or the peer it forwards to, may be restarting. */
 export const isTemporary = (error) => error.unreachable || UNAVAILABLE.includes(error.status);
 
-/** For a call that the node did not answer. `status` is that of a gateway which did. */
+/** Build the error for a request without a response. `status` is the gateway's, if any. */
 function unreachable(method, status) {
   connection.interrupted = true;
-  return Object.assign(new Error(`The node does not answer${status ? `: a gateway reports status ${status}` : ""}`), {
+  return Object.assign(new Error(`The node is not responding${status ? `: the gateway returned status ${status}` : ""}`), {
     unreachable: true,
     remedy:
       method === "GET"
-        ? "It may be restarting. If this lasts, check that it runs and that you can reach it."
-        : "The request may have been carried out all the same: check before you repeat it.",
+        ? "The node may be restarting. If this persists, check that it is running and reachable."
+        : "The request may still have been applied. Check before you retry.",
   });
 }
 
 function answered(method, status, content) {
   if (status < 400 && content) return content;
-  // The node's own refusals have an instance.
+  // Errors from the node itself have an `instance` field.
   if (UNAVAILABLE.includes(status) && !content?.instance) throw unreachable(method, status);
-  throw Object.assign(new Error(content?.detail ?? `The answer has the status ${status}`), content);
+  throw Object.assign(new Error(content?.detail ?? `Unexpected response with status ${status}`), content);
 }
 
-/** Load the page again, which forgets all that was shown. Never returns. */
+/** Reload the page, discarding all displayed data. Never resolves. */
 export const startOver = () => new Promise(() => location.reload());
 
-/** Returns once the user is logged in again. After a restart, views and open dialogs stay as they are. */
+/** Wait until the user has logged in again. Views and open dialogs survive a node restart. */
 function renewLogin() {
   // Without an interruption, the login has expired or its token was revoked.
   if (!connection.interrupted) return startOver();
@@ -53,7 +53,7 @@ function renewLogin() {
   return connection.login;
 }
 
-/** Throws an Error with the members of the problem document. Only a call that was refused is sent again. */
+/** Send a request, retrying only on 401 and 429. Throws an Error with the problem's fields. */
 export async function call(method, where, body, headers = {}) {
   const loggedIn = user.role && where !== "/session" && !(connection.login && where === "/whoami");
   if (loggedIn) await connection.login;
@@ -76,10 +76,10 @@ export async function call(method, where, body, headers = {}) {
 export const get = (where) => call("GET", where);
 export const post = (where, body) => call("POST", where, body);
 
-/** For a part that a view can do without: gives `{error}` unless the node itself is unreachable. */
+/** Fetch optional data: a failure yields `{error}`, unless the node itself is unreachable. */
 export const getOptional = (where) => get(where).catch((error) => (error.unreachable ? Promise.reject(error) : { error }));
 
-/** Send a file of any size. Not by fetch, which tells nothing of its progress. */
+/** Upload a file of any size. Uses XMLHttpRequest because fetch reports no upload progress. */
 export async function upload(where, file, onprogress, signal) {
   const request = new XMLHttpRequest();
   await new Promise((resolve, reject) => {
@@ -95,7 +95,7 @@ export async function upload(where, file, onprogress, signal) {
   return answered("PUT", request.status, request.response);
 }
 
-/** Have the browser write the answer to a file. It never passes through the page's memory. */
+/** Have the browser save the response to a file, without buffering it in the page. */
 export function download(where, name) {
   Object.assign(document.createElement("a"), { href: PREFIX + where, download: name }).click();
 }

@@ -1,4 +1,4 @@
-// What a node has given to its running VMs, as a share of its limits. The limits allow for overcommit.
+// Resources allocated to a node's running VMs, against its limits, which include overcommit.
 
 import { bytes, count } from "./format.js";
 import { badge, note, share } from "./widgets.js";

@@ -1,4 +1,4 @@
-// What views have in common that merge the rows of all nodes, or show the one node that the user chooses.
+// Helpers for views that merge rows from all nodes, or show one selected node.
 
 import { getOptional, on, user } from "./api.js";
 import { refresh } from "./dom.js";
@@ -7,24 +7,24 @@ import { choice, heading, note, problem, warning } from "./widgets.js";
 
 export const NODE_COLUMN = { title: "Node", value: (row) => row.node };
 
-/** For a select. `nodes` as /nodes lists them. */
+/** Return select options for the nodes listed by /nodes. */
 export const nodeChoices = (nodes) => byName(nodes).map((node) => [node.node_id, node.name || node.node_id]);
 
-/** `choose` gets an id, or "" for all. */
+/** Render a node filter. `choose` receives a node ID, or "" for all nodes. */
 export const nodeFilter = (nodes, chosen, choose) => choice("Node", [["", "All nodes"], ...nodeChoices(nodes)], chosen, choose);
 
 export const ofNode = (rows, chosen) => rows.filter((row) => !chosen || row.node_id === chosen);
 
-/** A warning for each node whose rows the answer lacks. */
+/** Render a warning for each node whose rows are missing from the response. */
 export const missingNodes = (missing, rows) =>
-  missing.map(({ name, why }) => warning(`The ${rows} of ${name} are missing: ${why}`));
+  missing.map(({ name, why }) => warning(`Cannot load ${rows} from ${name}: ${why}`));
 
 export const clusterHeading = (title, ...tools) => heading([title, note("on all nodes")], tools);
 
-/** Stays from view to view. */
+/** The selected node persists across views. */
 let chosenId;
 
-/** Of `nodes`, which begin with the node of this page: the chosen one, with the `prefix` of calls to it. */
+/** Return the selected node with its request `prefix`. `nodes[0]` is the local node. */
 export function chosenNode(nodes) {
   const node = nodes.find((one) => one.node_id === chosenId) ?? nodes[0];
   return { ...node, prefix: node === nodes[0] ? "" : on(node.node_id) };
@@ -39,8 +39,8 @@ export function nodeChooser(nodes, node) {
 }
 
 /**
- * A view of the chosen node. `load(node)` asks it, and `render(loaded, node)` returns `{badge, tools, content}`.
- * If that node fails, the user can still choose another.
+ * Build a view of the selected node. `load(node)` fetches its data; `render(loaded, node)` returns
+ * `{badge, tools, content}`. If loading fails, the user can still select another node.
  */
 export const perNode = ({ title, every, load, render }) => ({
   title,
@@ -58,6 +58,6 @@ export const perNode = ({ title, every, load, render }) => ({
   },
   render({ nodes, node, loaded, error }) {
     const { badge, tools, content } = error ? { content: problem(error) } : render(loaded, node);
-    return [heading([title, note(`of ${node.name}`), badge], nodeChooser(nodes, node), tools), content];
+    return [heading([title, note(`on ${node.name}`), badge], nodeChooser(nodes, node), tools), content];
   },
 });

@@ -1,21 +1,21 @@
-// <serial-console vm=ID> and <guest-screen vm=ID>. Their libraries are loaded when one is first shown.
+// The <serial-console vm=ID> and <guest-screen vm=ID> elements. Libraries load on first use.
 
 import { openSocket, path } from "./api.js";
 import { h, update } from "./dom.js";
 import { badge, button, note, problem, row } from "./widgets.js";
 
 const MISSING = {
-  message: "This node was built without xterm and noVNC, which show consoles",
-  remedy: "Install npm and build NovaCron again. Until then, `novacron vm console` opens the console",
+  message: "Consoles are unavailable: this node was built without xterm and noVNC",
+  remedy: "Install npm and rebuild NovaCron, or use `novacron vm console`",
 };
 
-/** Subclasses have `load()` for their library, `attach(socket)`, `dispose()` and `tools()`. */
+/** Base class of consoles. Subclasses define `load()`, `attach(socket)`, `dispose()`, `tools()`. */
 class Console extends HTMLElement {
   async connectedCallback() {
     this.status = h("span", { role: "status" }, badge("connecting"));
     this.frame = h("div", { class: "frame" });
     const full = button("Full screen", () => this.frame.requestFullscreen());
-    // Tab belongs to the guest, so the keyboard needs another way out.
+    // The guest receives Tab, so keyboard users need another way to leave the console.
     const leave = (event) => {
       if (!event.ctrlKey || event.altKey || (event.key !== "]" && event.code !== "BracketRight")) return;
       event.stopPropagation();
@@ -36,7 +36,7 @@ class Console extends HTMLElement {
     this.socket?.close();
   }
 
-  /** A machine that moves or restarts ends the stream: it is opened again, wherever it is then. */
+  /** Open the stream, and reconnect with back-off when a migration or restart closes it. */
   connect(pause = 1000) {
     if (!this.isConnected) return;
     this.socket = openSocket(path`/vms/${this.getAttribute("vm")}/${this.stream}`);
@@ -45,7 +45,7 @@ class Console extends HTMLElement {
       update(this.status, badge("connected"));
     });
     this.socket.addEventListener("close", ({ reason }) => {
-      update(this.status, [badge("connecting again"), note(reason)]);
+      update(this.status, [badge("reconnecting"), note(reason)]);
       setTimeout(() => this.connect(Math.min(2 * pause, 15000)), pause);
     });
     this.attach(this.socket);
@@ -53,8 +53,8 @@ class Console extends HTMLElement {
 }
 
 /**
- * Stands in for document.createElement while a terminal is open. xterm makes style elements and attributes,
- * which the page's policy blocks; the same styles are allowed through the object model.
+ * Replace document.createElement while a terminal is open. The Content Security Policy blocks
+ * xterm's style elements and attributes, but allows the same styles through the CSSOM.
  */
 function createStyledByScript(tag) {
   const element = Document.prototype.createElement.call(document, tag === "style" ? "template" : tag);
@@ -95,7 +95,7 @@ class SerialConsole extends Console {
     terminal.onData((text) => {
       if (this.socket.readyState === WebSocket.OPEN) this.socket.send(new TextEncoder().encode(text));
     });
-    // What is replayed may ask where the cursor is. Nobody waits for that answer any more.
+    // Ignore cursor position queries in replayed output: the guest no longer expects a reply.
     terminal.parser.registerCsiHandler({ final: "n" }, () => this.replaying);
     this.resizes = new ResizeObserver(() => fit.fit());
     this.resizes.observe(this.frame);

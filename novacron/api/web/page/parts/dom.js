@@ -1,4 +1,4 @@
-// Elements from data. Nothing here parses markup, so a text is always a text.
+// DOM construction and patching. Markup is never parsed, so text cannot inject HTML.
 
 const SVG = new Set(["svg", "path"]);
 const HANDLERS = ["onclick", "oninput", "onchange", "onsubmit", "onpointermove", "onpointerleave"];
@@ -6,7 +6,7 @@ const HANDLERS = ["onclick", "oninput", "onchange", "onsubmit", "onpointermove",
 const present = (value) => value != null && value !== false;
 const flat = (children) => [children].flat(Infinity).filter((one) => present(one) && one !== "");
 
-/** An element. `key` tells it from its siblings when it is drawn again. */
+/** Create an element. `key` identifies it among its siblings across renders. */
 export function h(tag, attributes, ...children) {
   const element = SVG.has(tag)
     ? document.createElementNS("http://www.w3.org/2000/svg", tag)
@@ -20,12 +20,12 @@ export function h(tag, attributes, ...children) {
 }
 
 function set(element, name, value) {
-  // The page's policy allows styles from scripts, but not as attributes.
+  // The Content Security Policy allows styles through the CSSOM, but not as attributes.
   if (name === "style") element.style.cssText = value;
   else element.setAttribute(name, value);
 }
 
-/** Make `parent` hold `children`, changing as little as will do: focus, selection and input stay. */
+/** Patch `parent` to contain `children`, preserving focus, selection and input. */
 export function update(parent, children) {
   const spare = [...parent.childNodes];
   const wanted = flat(children).map((child) => {
@@ -52,13 +52,13 @@ function adjust(old, fresh) {
   }
   for (const name of HANDLERS) old[name] = fresh[name];
   if (old.type === "checkbox") old.checked = fresh.checked;
-  // Custom elements fill themselves.
+  // Custom elements manage their own children.
   if (!old.localName.includes("-")) update(old, [...fresh.childNodes]);
   return old;
 }
 
-/** Draw the view again from what it has. */
+/** Render the view again from the data already loaded. */
 export const redraw = () => dispatchEvent(new Event("redraw"));
 
-/** Have the view ask the node again. */
+/** Reload the view's data from the node. */
 export const refresh = () => dispatchEvent(new Event("refresh"));

@@ -1,4 +1,4 @@
-// The export of a VM. The browser downloads it and tells the page nothing, so the page follows the node's task.
+// VM export. The browser does not report on the download, so the page polls the node's task.
 
 import { download, get, path, sleep } from "./api.js";
 import { h } from "./dom.js";
@@ -14,7 +14,7 @@ async function exportTasks(vm) {
   return [...tasks, ...elsewhere].filter((task) => task.subject === vm.name && kinds.includes(task.kind));
 }
 
-/** The task that sends the archive, or the one that failed to prepare it. */
+/** Start the download, and return the export task or the failed preparation task. */
 async function begin(vm, signal) {
   const earlier = new Set((await exportTasks(vm)).map((task) => task.id));
   download(path`/vms/${vm.id}/export`, `${vm.name}.tar`);
@@ -26,8 +26,8 @@ async function begin(vm, signal) {
     if (task) return { task };
     if (!tasks.some(isActive)) idle++;
   }
-  throw Object.assign(new Error(`The export of ${vm.name} has not begun`), {
-    remedy: `See your browser's downloads. \`novacron vm export ${vm.name} FILE\` names the cause.`,
+  throw Object.assign(new Error(`The export of ${vm.name} did not start`), {
+    remedy: `Check your browser's downloads, or run \`novacron vm export ${vm.name} FILE\` to see the cause.`,
   });
 }
 

@@ -1,4 +1,4 @@
-// A VM's fail-over and replication: their state, and the dialogs that set them and recover a VM.
+// Fail-over and replication of a VM: status, settings dialog and recovery dialog.
 
 import { call, get, on, path, post } from "./api.js";
 import { nodeChoices } from "./cluster.js";
@@ -8,24 +8,24 @@ import { ask, check, field, prepare, select } from "./forms.js";
 import { action, badge, facts, note } from "./widgets.js";
 
 export const failoverFields = (vm) => [
-  select("If its node is lost", "on_node_loss", [["wait", "Wait for that node"], ["restart", "Restart on another node"]], vm.on_node_loss, {
-    hint: "A restart needs a quorum, and disks that are in a shared pool or replicated",
+  select("On node loss", "on_node_loss", [["wait", "Wait for the node"], ["restart", "Restart on another node"]], vm.on_node_loss, {
+    hint: "Restarting requires a quorum, and disks that are replicated or in a shared pool",
   }),
-  field("Replicate every", "replicate_seconds", {
+  field("Replication interval", "replicate_seconds", {
     value: vm.replicate_seconds ? exactInterval(vm.replicate_seconds) : "",
     placeholder: "Off",
     parse: parseInterval,
-    hint: "Such as 30s, 5m or 1h. A fail-over loses what was written since the last copy. Off deletes the replica",
+    hint: "For example 30s, 5m or 1h. A fail-over loses writes since the last replication. Off deletes the replica",
   }),
 ];
 
 export function editFailover(vm) {
-  const shutdown = [["stay", "Stay on it"], ["migrate", "Migrate to another node"]];
-  const fields = [failoverFields(vm), select("If its host shuts down", "on_host_shutdown", shutdown, vm.on_host_shutdown)];
-  // Only changes are sent: a node of an older release refuses settings that it does not know.
+  const shutdown = [["stay", "Stay on the host"], ["migrate", "Migrate to another node"]];
+  const fields = [failoverFields(vm), select("On host shutdown", "on_host_shutdown", shutdown, vm.on_host_shutdown)];
+  // Send only changes: a node of an older release rejects unknown settings.
   const before = { on_node_loss: "wait", on_host_shutdown: "stay", ...vm, replicate_seconds: vm.replicate_seconds ?? 0 };
   const changes = (wanted) => Object.entries({ replicate_seconds: 0, ...wanted }).filter(([name, value]) => value !== before[name]);
-  ask(`Fail-over of ${vm.name}`, "Save", fields, (wanted) =>
+  ask(`Fail-over settings of ${vm.name}`, "Save", fields, (wanted) =>
     call("PATCH", path`/vms/${vm.id}`, Object.fromEntries(changes(wanted))),
   );
 }
@@ -34,8 +34,8 @@ async function recover(vm) {
   const up = (await get("/cluster/nodes")).nodes.filter((node) => node.status === "up");
   const holder = up.find((node) => node.name === vm.replica?.node);
   const fields = [
-    h("p", {}, `Runs ${vm.name} from a shared pool or from its replica. If ${vm.node} still runs it, data is lost.`),
-    select("On node", "node", nodeChoices(up), holder?.node_id),
+    h("p", {}, `Starts ${vm.name} from a shared pool or from its replica. If the VM is still running on ${vm.node}, data will be lost.`),
+    select("Destination node", "node", nodeChoices(up), holder?.node_id),
     check(`The host of ${vm.node} is powered off`, "node_is_off"),
   ];
   ask(`Recover ${vm.name}`, "Recover", fields, ({ node, ...wanted }) =>
@@ -47,24 +47,24 @@ export const recoverButton = (vm) => action("Recover", () => prepare(() => recov
 
 export function replicaState({ replica }) {
   if (!replica) return "None";
-  const copy = replica.node ? `On ${replica.node}` : "No complete copy yet";
+  const copy = replica.node ? `On ${replica.node}` : "No complete replica yet";
   return [copy, replica.copied_at && `, as of ${moment(replica.copied_at)}`, note(replica.why)];
 }
 
-/** For a VM of /cluster/forecast. */
+/** Describe what would happen to a VM listed by /cluster/forecast. */
 export const fate = ({ restarts_on, why }) => (restarts_on ? `Restarts on ${restarts_on}` : `Waits: ${why}`);
 
-/** `losses` are the nodes of /cluster/forecast. */
+/** Render a VM's fail-over status. `losses` are the nodes from /cluster/forecast. */
 export function failoverFacts(vm, losses = []) {
   const forecast = losses.flatMap((node) => node.vms).find((one) => one.id === vm.id);
   const enabled = vm.on_node_loss === "restart";
   return facts({
     "Fail-over": badge(enabled ? "enabled" : "off"),
-    [`Without ${vm.node}`]: !vm.stranded && (enabled ? forecast && fate(forecast) : "Waits for that node"),
+    [`If ${vm.node} fails`]: !vm.stranded && (enabled ? forecast && fate(forecast) : "Waits for the node"),
     Replication: vm.replicate_seconds ? `Every ${exactInterval(vm.replicate_seconds)}` : "Off",
     Replica: vm.replica && replicaState(vm),
-    "Possible loss": vm.possible_loss_seconds != null && `What it wrote in the last ${duration(vm.possible_loss_seconds)}`,
-    "Host shutdown": vm.on_host_shutdown === "migrate" ? "Migrates to another node" : "Stays on its host",
+    "Possible data loss": vm.possible_loss_seconds != null && `Writes of the last ${duration(vm.possible_loss_seconds)}`,
+    "On host shutdown": vm.on_host_shutdown === "migrate" ? "Migrates to another node" : "Stays on the host",
     "Last fail-over": vm.taken_from && `From ${vm.taken_from}, ${moment(vm.taken_at)}`,
   });
 }

@@ -1,4 +1,4 @@
-// Figures as people read and type them.
+// Formatting and parsing of sizes, rates, times and CSV.
 
 const UNITS = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
 const short = (value) => Number(value.toFixed(value < 100 ? 1 : 0));
@@ -24,13 +24,13 @@ export const duration = known((seconds) => {
 
 export const count = (number, noun) => `${number} ${noun}${number === 1 ? "" : "s"}`;
 
-/** As people sort: node-2 before node-10. */
+/** Natural sort order: node-2 before node-10. */
 export const ORDER = new Intl.Collator([], { numeric: true });
 export const byName = (things) => things.toSorted((a, b) => ORDER.compare(a.name, b.name));
 
 const INTERVALS = { d: 86400, h: 3600, m: 60, s: 1 };
 
-/** An interval for a field: `parseInterval` reads it back as the same. */
+/** Format an interval so that `parseInterval` returns the same value. */
 export function exactInterval(seconds) {
   const [unit, length] = Object.entries(INTERVALS).find(([, one]) => seconds % one === 0);
   return `${seconds / length}${unit}`;
@@ -39,22 +39,22 @@ export function exactInterval(seconds) {
 export function parseInterval(text) {
   if (/^(off|0)$/i.test(text)) return 0;
   const [, number, unit] = /^(\d+)\s*(s|sec|seconds?|m|min|minutes?|h|hours?|d|days?)$/i.exec(text) ?? [];
-  if (!unit) throw new Error("write a whole number and a unit, such as 30s, 5m or 1h; or off");
+  if (!unit) throw new Error("enter a whole number and a unit, such as 30s, 5m or 1h, or off");
   return number * INTERVALS[unit[0].toLowerCase()];
 }
 
-/** A size for a field: `parseSize` reads it back as the same. */
+/** Format a size so that `parseSize` returns the same value. */
 export const exactSize = (value) =>
   value % 1024 ** 3 ? `${value / 1024 ** 2} MiB` : `${value / 1024 ** 3} GiB`;
 
 export function parseSize(text) {
-  // Not a comma before three digits: "1,024" is a thousand to some and one to others.
+  // Reject a comma before three digits: "1,024" is ambiguous across locales.
   const [, number, unit] = /^(\d+(?:\.\d+|,\d\d?)?)\s*([kmgt])i?b?$/i.exec(text) ?? [];
-  if (!unit) throw new Error("write a number and a unit, such as 512 MiB or 2G");
+  if (!unit) throw new Error("enter a number and a unit, such as 512 MiB or 2G");
   return Math.round(number.replace(",", ".") * 1024 ** (1 + "kmgt".indexOf(unit.toLowerCase())));
 }
 
-/** RFC 4180. What a spreadsheet would take for a formula gets an apostrophe. */
+/** Format rows as RFC 4180 CSV. An apostrophe stops spreadsheets from evaluating formulas. */
 export function csv(rows) {
   const cell = (value) => String(value ?? "").replace(/^\s*[=+@-]/, "'$&").replaceAll('"', '""');
   return rows.map((row) => `"${row.map(cell).join('","')}"\r\n`).join("");

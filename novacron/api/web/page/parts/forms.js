@@ -1,11 +1,12 @@
-// Forms in dialogs. A field is named as in the request, so that the node's complaints find it.
+// Dialog forms. Fields are named as in the request, so validation errors map back to them.
 
 import { h, update } from "./dom.js";
 import { parseSize } from "./format.js";
 import { attempt, follow } from "./notices.js";
 import { button, note, options, problem, row } from "./widgets.js";
 
-/** `parse` turns the text into the request's value, or throws. Empty text is left out, or `blank`. */
+/** Render a field. `parse` converts its text or throws. Empty text is omitted, or sent as
+ * `blank`. */
 export function field(label, name, { hint, parse, blank, tag = "input", ...more } = {}, ...children) {
   const plain = { autocomplete: "off", autocapitalize: "off", spellcheck: "false" };
   const input = h(tag, { name, ...plain, ...more }, children);
@@ -38,7 +39,7 @@ function read(form) {
   return values;
 }
 
-/** The error in the words of the form; marks the fields that it is about. */
+/** Mark the invalid fields, and return the error reworded with their labels. */
 function located(form, error) {
   if (!error.errors) return error;
   const faults = error.errors.map(({ where, message }) => {
@@ -52,8 +53,8 @@ function located(form, error) {
 }
 
 /**
- * Ask for `fields`, and call `submit(values, signal)`; the signal tells that the dialog was closed.
- * The dialog stays if that is refused. A task that comes of it is followed.
+ * Open a form dialog that calls `submit(values, signal)`; closing the dialog aborts the signal. The
+ * dialog stays open on failure. A resulting task is tracked in a notification.
  */
 export function ask(title, verb, fields, submit, look = "primary") {
   const closed = new AbortController();
@@ -95,13 +96,13 @@ export function inform(title, content) {
   const dialog = openDialog(title, h("form", {}, h("h2", {}, title), content, footer));
 }
 
-/** Ask before something that cannot be taken back. */
+/** Ask for confirmation of an irreversible action. */
 export const confirm = (title, verb, consequence, submit) =>
   ask(title, verb, h("p", {}, consequence), submit, "danger");
 
 let preparing = false;
 
-/** For a dialog that asks the node first: it opens once, however often it is clicked meanwhile. */
+/** Open a dialog that must load data first, ignoring further clicks until it has opened. */
 export async function prepare(open) {
   if (preparing) return;
   preparing = true;

@@ -1,11 +1,11 @@
-// Figures over time. Lines are SVG that stretches; all text is beside it, and keeps its size.
+// Time-series graphs. The SVG stretches; text is kept outside it so that it does not scale.
 
 import { getOptional } from "./api.js";
 import { h, refresh, update } from "./dom.js";
 import { bytes, count, moment, percent, rate } from "./format.js";
 import { card, choice, empty, grid, note, row } from "./widgets.js";
 
-/** Runs of samples that have `name`: no line crosses a time of which nothing is known. */
+/** Split the samples that have `name` into contiguous runs, so that no line spans a gap. */
 function runs(samples, name, step) {
   const found = [];
   for (const sample of samples.filter((one) => one[name] != null)) {
@@ -15,12 +15,13 @@ function runs(samples, name, step) {
   return found;
 }
 
-/** `lines` maps members of the samples to their titles; `band` names a lower and an upper one; `whole` follows each value. */
+/** Render a graph. `lines` maps sample fields to titles, `band` names the lower and upper bound
+ * fields, and `whole` is appended to each value. */
 export function graph({ samples, end, step_seconds: step }, lines, format, { band = [], whole = "" } = {}) {
   const names = Object.keys(lines);
   const measured = samples.filter((sample) => sample[names[0]] != null);
-  if (!measured.length) return empty("Nothing was measured in this time.");
-  // What began a few minutes ago fills the graph, rather than a corner of it.
+  if (!measured.length) return empty("No data for this period.");
+  // Stretch a short history over the whole width.
   const start = Math.min(samples[0].at, end - 10 * step);
   const highest = Math.max(...measured.flatMap((one) => [...names, ...band].map((name) => one[name])));
   const least = format === percent ? 25 : 1024;
@@ -56,7 +57,7 @@ export function graph({ samples, end, step_seconds: step }, lines, format, { ban
         viewBox: "0 0 100 100",
         preserveAspectRatio: "none",
         role: "img",
-        "aria-label": `At most ${format(highest)}`,
+        "aria-label": `Peak ${format(highest)}`,
         onpointermove,
         onpointerleave: (event) => tell(event.currentTarget, measured.at(-1)),
       },
@@ -72,26 +73,26 @@ export function graph({ samples, end, step_seconds: step }, lines, format, { ban
 
 let span = "hour";
 
-/** Another node that is down or of an older release has no graphs, but still a view. */
+/** Fetch usage samples. They are optional: a peer that is down or of an older release has none. */
 export const loadUsage = (subject) => getOptional(`${subject}/usage?span=${span}`);
 
-/** The node counts 100 % for each busy CPU; the graph shows a share of all `cpus`. */
+/** Render CPU usage as a share of all `cpus`; the node reports 100 % per busy CPU. */
 function cpuGraph(usage, cpus, noun) {
   const whole = `of ${count(cpus, noun)}`;
   const scaled = (sample) => ({ ...sample, cpu_percent: sample.cpu_percent && sample.cpu_percent / cpus });
-  return graph({ ...usage, samples: usage.samples.map(scaled) }, { cpu_percent: "Busy" }, percent, { whole });
+  return graph({ ...usage, samples: usage.samples.map(scaled) }, { cpu_percent: "In use" }, percent, { whole });
 }
 
-/** Of a `host` as /cluster/nodes has it, or of a `vm`. */
+/** Render the usage graphs of a `host` from /cluster/nodes, or of a `vm`. */
 export function usageGraphs(title, usage, { host, vm, tools }) {
   function choose(chosen) {
     span = chosen;
     refresh();
   }
-  const spans = choice("Time span", [["hour", "Last hour"], ["day", "Last day"]], span, choose);
+  const spans = choice("Time range", [["hour", "Last hour"], ["day", "Last day"]], span, choose);
   const head = row(h("h2", {}, title), tools, spans);
-  if (usage.error) return [head, empty(`No graphs: ${usage.error.message}`)];
-  // QEMU's own memory counts too, so a VM can use more than its size.
+  if (usage.error) return [head, empty(`Graphs unavailable: ${usage.error.message}`)];
+  // QEMU's overhead is included, so usage can exceed the VM's memory size.
   const whole = vm ? `of host memory, for a ${bytes(vm.memory_bytes)} VM` : `of ${host.memory_bytes ? bytes(host.memory_bytes) : "host memory"}`;
   return [
     head,

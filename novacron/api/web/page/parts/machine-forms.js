@@ -1,4 +1,4 @@
-// The dialogs that make, change and move a machine.
+// Dialogs that create, edit, migrate, stop and restart a VM.
 
 import { call, get, on, path, post } from "./api.js";
 import { nodeChoices } from "./cluster.js";
@@ -15,7 +15,7 @@ const pair = (...fields) => h("div", { class: "pair" }, fields);
 function parsePorts(text) {
   return text.split(/[\s,;]+/).filter(Boolean).map((word) => {
     const found = /^(?:\[?(.+?)\]?:)?(\d+):(\d+)(?:\/(tcp|udp))?$/.exec(word.toLowerCase());
-    if (!found) throw new Error(`${word} is not of the form 8080:80 or 0.0.0.0:5353:53/udp`);
+    if (!found) throw new Error(`invalid port mapping ${word}: expected 8080:80 or 0.0.0.0:5353:53/udp`);
     const [, host_address, host, guest, protocol] = found;
     return { host_address, host_port: Number(host), guest_port: Number(guest), protocol };
   });
@@ -35,20 +35,20 @@ const behaviour = (vm) => [
     value: ports(vm),
     parse: parsePorts,
     blank: [],
-    hint: "Port of the host, then of the guest: 2222:22, 0.0.0.0:8080:80",
+    hint: "Host port:guest port, for example 2222:22, 0.0.0.0:8080:80",
   }),
   pair(
-    select("Screen", "display", [["vnc", "Yes"], ["none", "Serial console only"]], vm.display),
+    select("Display", "display", [["vnc", "VNC"], ["none", "Serial console only"]], vm.display),
     select(
-      "Restart when it ends",
+      "Restart policy",
       "restart",
-      [["on-failure", "After a failure"], ["always", "Always"], ["no", "Never"]],
+      [["on-failure", "On failure"], ["always", "Always"], ["no", "Never"]],
       vm.restart,
     ),
   ),
 ];
 
-/** `chosen` is the image to begin with, if any. */
+/** Open the dialog that creates a VM, with the image `chosen` preselected if given. */
 export async function create(chosen) {
   const [{ images }, { nodes }, { pools }] = await Promise.all(
     ["/cluster/images", "/cluster/nodes", "/pools"].map(get),
@@ -62,15 +62,15 @@ export async function create(chosen) {
   const open = nodes.filter((node) => node.status === "up" && !node.cordoned);
   const lines = (text) => text.split(/\s*\n\s*/);
   const fields = [
-    !images.length && warning("There is no image to start a machine from. Add one under Images."),
+    !images.length && warning("No images are available. Add one under Images."),
     nameField(),
-    pair(select("Image", "image", ofKind("disk"), first), select("Installation medium", "iso", ofKind("iso"), first)),
+    pair(select("Image", "image", ofKind("disk"), first), select("ISO", "iso", ofKind("iso"), first)),
     resources({ cpus: 1, memory_bytes: 1024 ** 3 }),
     pair(
-      size("Disk", "disk_bytes", { placeholder: "As the image", hint: "Give a size to install from a medium" }),
-      select("Node", "node", [["", "The best one"], ...nodeChoices(open)]),
+      size("Disk size", "disk_bytes", { placeholder: "Same as the image", hint: "Required to install from an ISO" }),
+      select("Node", "node", [["", "Automatic"], ...nodeChoices(open)]),
     ),
-    field("SSH public keys", "ssh_keys", { tag: "textarea", parse: lines, hint: "One on each line" }),
+    field("SSH public keys", "ssh_keys", { tag: "textarea", parse: lines, hint: "One per line" }),
     h(
       "details",
       {},
@@ -79,17 +79,17 @@ export async function create(chosen) {
       failoverFields({}),
       pair(
         select("Firmware", "firmware", [["bios", "BIOS"], ["uefi", "UEFI"]]),
-        select("Pool", "pool", named(pools), "local"),
+        select("Storage pool", "pool", named(pools), "local"),
       ),
-      field("Bridge", "bridge", { placeholder: "None: a network behind the host" }),
-      field("User data for cloud-init", "user_data", { tag: "textarea", parse: (text) => `${text}\n` }),
-      pair(select("Kernel", "kernel", ofKind("boot")), select("Initial file system", "initrd", ofKind("boot"))),
+      field("Bridge", "bridge", { placeholder: "None (NAT)" }),
+      field("Cloud-init user data", "user_data", { tag: "textarea", parse: (text) => `${text}\n` }),
+      pair(select("Kernel", "kernel", ofKind("boot")), select("Initrd", "initrd", ofKind("boot"))),
       field("Kernel command line", "append"),
     ),
-    check("Start it now", "start", true),
+    check("Start after creation", "start", true),
   ];
-  ask("Create machine", "Create", fields, async ({ node, ...wanted }) => {
-    // The default; a node of an older release may not know the setting.
+  ask("Create VM", "Create", fields, async ({ node, ...wanted }) => {
+    // Omit the default: a node of an older release may not know the setting.
     if (wanted.on_node_loss === "wait") delete wanted.on_node_loss;
     const answer = await post(`${on(node)}/vms`, wanted);
     location.hash = "/machines";
@@ -99,49 +99,49 @@ export async function create(chosen) {
 
 export function edit(vm) {
   const medium = vm.disks.some((disk) => disk.kind === "cdrom");
-  const fields = [nameField(vm.name), resources(vm), behaviour(vm), medium && check("Eject the medium", "eject")];
+  const fields = [nameField(vm.name), resources(vm), behaviour(vm), medium && check("Eject the ISO", "eject")];
   ask(`Edit ${vm.name}`, "Save", fields, (wanted) => call("PATCH", of(vm), wanted));
 }
 
 function forecast(plan) {
   if (!plan.fits) return plan.checks.filter((one) => !one.fits).map((one) => problem(one));
   return facts({
-    "To send, at most": bytes(plan.memory_bytes + plan.disk_bytes + plan.snapshot_bytes + plan.image_bytes),
-    "Takes about": plan.seconds == null ? "unknown" : duration(plan.seconds),
-    "Stands still for": plan.live && duration(plan.downtime_seconds),
+    "Maximum transfer size": bytes(plan.memory_bytes + plan.disk_bytes + plan.snapshot_bytes + plan.image_bytes),
+    "Estimated duration": plan.seconds == null ? "unknown" : duration(plan.seconds),
+    "Estimated downtime": plan.live && duration(plan.downtime_seconds),
   });
 }
 
 export async function move(vm) {
   const { nodes } = await get("/cluster/nodes");
-  // A machine tells only the name of its node. Where several have that name, the forecast tells them apart.
+  // A VM reports only its node's name. If several nodes share it, the dry run tells them apart.
   const twins = nodes.filter((node) => node.name === vm.node).length > 1;
   const others = byName(nodes).filter((node) => (twins || node.name !== vm.node) && node.status === "up");
-  if (!others.length) throw new Error(`${vm.name} cannot move: no other node is up`);
+  if (!others.length) throw new Error(`Cannot migrate ${vm.name}: no other node is up`);
   const free = (node) => bytes(node.memory_limit_bytes - node.memory_committed_bytes);
   const choices = others.map((node) => [node.node_id, `${node.name} (${node.address}), ${free(node)} of memory free`]);
   const outlook = h("div", { role: "status" });
   let asked;
 
   async function foresee(to) {
-    update(outlook, note("Checking whether it fits there…"));
+    update(outlook, note("Checking the destination…"));
     const own = (asked = post(`${of(vm)}/migrate/plan`, { to }).then(forecast, problem));
     const found = await own;
     if (own === asked) update(outlook, found);
   }
 
   const fields = [
-    select("To node", "to", choices, null, { onchange: (event) => foresee(event.target.value) }),
+    select("Destination node", "to", choices, null, { onchange: (event) => foresee(event.target.value) }),
     outlook,
-    vm.state !== "stopped" && check("Shut it down for the move", "offline"),
+    vm.state !== "stopped" && check("Migrate offline (shuts down the VM)", "offline"),
   ];
-  ask(`Move ${vm.name}`, "Move", fields, (wanted) => asked.then(() => post(`${of(vm)}/migrate`, wanted)));
+  ask(`Migrate ${vm.name}`, "Migrate", fields, (wanted) => asked.then(() => post(`${of(vm)}/migrate`, wanted)));
   foresee(choices[0][0]);
 }
 
-export const force = () => check("At once, without asking the guest: what it has not saved is lost", "force");
+export const force = () => check("Force: skip the guest shutdown and lose unsaved data", "force");
 
-/** The button for Start, Stop, Restart, Pause or Resume. */
+/** Render a Start, Stop, Restart, Pause or Resume button. */
 export function power(vm, verb, look) {
   const title = `${verb} ${vm.name}`;
   const send = (body) => post(`${of(vm)}/${verb.toLowerCase()}`, body);

@@ -1,14 +1,14 @@
-// The sections of the page, and the bar that leads to them.
+// The page's sections and navigation bar.
 
 import { call, user } from "./api.js";
 import { h } from "./dom.js";
 import { attempt } from "./notices.js";
 import { button, choice, note } from "./widgets.js";
 
-/** By their file in views/. `detail` is the view of one of their things. */
+/** Sections, keyed by their module in views/. `detail` names the view of a single item. */
 export const SECTIONS = {
   overview: { title: "Overview", detail: "node", icon: "M2 2h5v5H2zM9 2h5v5H9zM2 9h5v5H2zM9 9h5v5H9z" },
-  machines: { title: "Machines", detail: "machine", icon: "M2 3h12v8H2zM5 14h6M8 11v3" },
+  machines: { title: "VMs", detail: "machine", icon: "M2 3h12v8H2zM5 14h6M8 11v3" },
   images: { title: "Images", icon: "M8 2l6 3-6 3-6-3zM2 8l6 3 6-3M2 11l6 3 6-3" },
   pools: { title: "Pools", icon: "M3 4c0-3 10-3 10 0s-10 3-10 0v8c0 3 10 3 10 0V4M3 8c0 3 10 3 10 0" },
   quorum: { title: "Quorum", icon: "M6 2h4v4H6zM2 10h4v4H2zM10 10h4v4h-4zM7 6l-3 4M9 6l3 4M6 12h4" },
@@ -27,7 +27,7 @@ const root = document.documentElement;
 root.dataset.theme = localStorage.theme ?? "";
 
 async function logOut() {
-  // A restart of the node has ended the login already.
+  // 401 means that a node restart has already ended the session.
   await call("DELETE", "/session").catch((error) => error.status === 401 || Promise.reject(error));
   location.reload();
 }

@@ -1,4 +1,4 @@
-// What became of what the user asked for, in a corner of every view.
+// Notifications that show the progress and outcome of the user's requests.
 
 import { get, isTemporary, path, post, sleep } from "./api.js";
 import { h, refresh, update } from "./dom.js";
@@ -12,7 +12,7 @@ const MAX_RETRIES = 300;
 export const isActive = (task) => task.state === "waiting" || task.state === "running";
 export const cancel = (task) => attempt(() => post(path`/tasks/${task.id}/cancel`));
 
-/** Opens a notice, and returns the function that fills it. Failures and warnings stay until they are closed. */
+/** Open a notification and return its update function. Failures and warnings stay until closed. */
 export function notice(title) {
   const element = h("div", { class: "card" });
   const close = () => element.remove();
@@ -24,13 +24,13 @@ export function notice(title) {
   };
 }
 
-/** How far a task is, or how it ended. */
+/** Render a task's progress or result. */
 export function progress(task) {
   if (task.error) return failure(task.error);
   if (!isActive(task)) {
     if (task.result.warning) return warning(task.result.warning);
-    const still = task.result.downtime_seconds;
-    return still ? `It stood still for ${duration(still)}` : "";
+    const downtime = task.result.downtime_seconds;
+    return downtime ? `Downtime: ${duration(downtime)}` : "";
   }
   const { done, total, unit, text, per_second, seconds_left } = task.progress;
   const parts = [
@@ -44,8 +44,8 @@ export function progress(task) {
 }
 
 /**
- * The task once it has ended, also over a restart of its node. `see(task, error)` gets each state, and why
- * there is no newer one. It does not use `wait`: a browser has six connections to a node.
+ * Poll a task until it ends, even across a node restart, and return it. `see(task, error)` receives
+ * each state and any polling error. Avoids `wait`: browsers allow only six connections per host.
  */
 export async function ended(task, see) {
   let failed;
@@ -62,7 +62,7 @@ export async function ended(task, see) {
   return task;
 }
 
-/** Show the task of an answer, if it has one, until it ends. */
+/** Show a response's task, if any, in a notification until the task ends. */
 export async function follow(title, { task }) {
   refresh();
   if (!task) return;
@@ -70,17 +70,17 @@ export async function follow(title, { task }) {
   try {
     const canceller = () => action("Cancel task", () => cancel(task));
     const last = await ended(task, (now, error) =>
-      error ? show("unknown", error.message, note("Trying again…")) : show("working", progress(now), canceller()),
+      error ? show("unknown", error.message, note("Retrying…")) : show("working", progress(now), canceller()),
     );
     show(last.state, progress(last));
   } catch (error) {
-    show("unknown", error.message, note("The task may go on: see Tasks."));
+    show("unknown", error.message, note("The task may still be running. See Tasks."));
   }
   refresh();
 }
 
-/** Make a call that needs no form, and tell what comes of it. */
-export async function attempt(work, title = "The request") {
+/** Send a request that needs no form, and show its outcome in a notification. */
+export async function attempt(work, title = "Request") {
   try {
     await follow(title, (await work()) ?? {});
   } catch (error) {

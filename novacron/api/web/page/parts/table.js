@@ -1,7 +1,7 @@
-// Tables. A column is `{title, value(item), cell(item)}`: the value is searched, sorted by and
-// exported, and shown where there is no cell. `minor` columns give way on a phone, `long` ones hold
-// sentences, `wraps` ones lists; `unlisted` ones are only searched and exported.
-// `end` and `tight` ones hold buttons and check boxes, which viewers do not see.
+// Tables. A column is `{title, value(item), cell(item)}`: the value is searched, sorted and
+// exported, and shown if there is no cell. `minor` columns are hidden on phones, `long` ones hold
+// sentences, `wraps` ones hold lists, and `unlisted` ones are only searched and exported. `end` and
+// `tight` columns hold buttons and checkboxes, which are hidden from the viewer role.
 
 import { h, redraw } from "./dom.js";
 import { csv, ORDER } from "./format.js";
@@ -14,7 +14,7 @@ const look = (column) => ["minor", "long", "wraps", "end", "tight"].filter((name
 const plainHead = (column) =>
   h("th", { class: look(column) }, column.head?.() ?? column.title ?? h("span", { class: "unseen" }, "Actions"));
 
-/** A minor column of the names that `of(item)` gives. */
+/** Define a minor column that lists the names returned by `of(item)`. */
 export const listColumn = (title, of) => ({
   title,
   minor: true,
@@ -49,7 +49,7 @@ export function exportButton(name, columns, items) {
   });
 }
 
-/** A table with search, sorting and pages. Only a page is drawn, however many items there are. */
+/** A table with search, sorting and pagination. Only the current page is rendered. */
 export class Listing {
   words = [];
   page = 0;
@@ -59,7 +59,7 @@ export class Listing {
     Object.assign(this, { name, columns, sorted: sorted && columns.find((one) => one.title === sorted) });
   }
 
-  /** The items that fit the search, in order. */
+  /** Return the items that match the search, sorted. */
   found(items) {
     const found = items.filter((item) => {
       const values = this.columns.map((column) => column.value?.(item));
@@ -78,7 +78,7 @@ export class Listing {
     const find = (text) => this.#change({ words: text.toLowerCase().split(/\s+/) });
     return [
       row(search(find), tools, found.length > 0 && exportButton(this.name, this.columns, found)),
-      table(this.columns.filter((one) => !one.unlisted), shown, items.length ? "Nothing fits the search." : none, this.#head),
+      table(this.columns.filter((one) => !one.unlisted), shown, items.length ? "No matches." : none, this.#head),
       last > 0 &&
         row(
           note(`${page * PAGE + 1}–${page * PAGE + shown.length} of ${found.length}`),

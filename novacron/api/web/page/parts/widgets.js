@@ -1,10 +1,10 @@
-// Small parts that many views show.
+// Small widgets shared by the views.
 
 import { h } from "./dom.js";
 
 const TONES = {
   good: ["running", "up", "ready", "healthy", "done", "success", "sending", "connected",
-    "active", "available", "enabled", "serves", "has quorum", "quorum kept"],
+    "active", "available", "enabled", "serves", "has quorum", "quorum retained"],
   busy: ["creating", "starting", "stopping", "deleting", "waiting", "started", "full", "working"],
   warn: ["paused", "degraded", "cordoned", "older", "unknown", "denied", "pending", "warning",
     "new", "waits for the others"],
@@ -23,11 +23,11 @@ export const link = (text, ...parts) =>
 export const button = (text, onclick, attributes) =>
   h("button", { type: "button", key: text, onclick, ...attributes }, text);
 
-/** A button that changes something. Viewers do not see it. */
+/** Render a button that changes state. It is hidden from the viewer role. */
 export const action = (text, onclick, look = "") =>
   button(text, onclick, { class: `changes ${look}` });
 
-/** For a column that wraps: lines break between the names, not at their hyphens. */
+/** Render a list that wraps between names, not at their hyphens. */
 export const list = (names) => names.map((name, n) => [n > 0 && ", ", h("span", { class: "name" }, name)]);
 
 export const row = (...children) => h("div", { class: "row" }, children);
@@ -40,13 +40,13 @@ export const warning = (...text) => h("p", { class: "banner warn" }, text);
 export const card = (title, ...children) =>
   h("section", { class: "card", key: title }, h("h2", {}, title), children);
 
-/** Names and their values; empty values are left out. */
+/** Render a definition list, omitting empty values. */
 export function facts(values) {
   const given = Object.entries(values).filter(([, value]) => value || value === 0);
   return h("dl", {}, given.map(([name, value]) => [h("dt", {}, name), h("dd", {}, value)]));
 }
 
-/** `what` says what the limit is, or what the part is of it: "1 of 16 allowed". */
+/** Render a usage bar with a caption such as "1 of 16 allowed", where `what` is the last word. */
 export function share(used, limit, what, format = String) {
   if (!limit) return "–";
   const text = `${format(used)} of ${format(limit)} ${what}`;
@@ -54,7 +54,7 @@ export function share(used, limit, what, format = String) {
   return [text, h("progress", { value: used, max: limit, class: look, "aria-label": text })];
 }
 
-/** A failure as tasks and components tell it. */
+/** Render a failure reported by a task or component. */
 export const failure = ({ what, why, remedy, key }) => [
   why ? `${what}: ${why}` : what,
   note(remedy),
@@ -64,7 +64,7 @@ export const failure = ({ what, why, remedy, key }) => [
 export const problem = (error, more) =>
   h("p", { class: "banner bad", role: "alert" }, failure({ what: error.message, ...error }), note(more));
 
-/** `choices` are pairs of value and text. */
+/** Render select options from `[value, text]` pairs. */
 export const options = (choices, chosen) =>
   choices.map(([value, text]) => h("option", { value, key: value, selected: value === chosen }, text));
 

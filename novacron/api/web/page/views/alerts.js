@@ -1,4 +1,4 @@
-// What needs an operator's attention, on any node.
+// Alerts of all nodes.
 
 import { get } from "../parts/api.js";
 import { missingNodes, NODE_COLUMN, nodeFilter, ofNode } from "../parts/cluster.js";
@@ -40,7 +40,7 @@ export default () => {
         missingNodes(missing, "alerts"),
         ofNode(problems, chosen).map(({ node, problem }) => warning(`${node}: ${problem}`)),
         ofNode(receivers, chosen).map(({ node, kind, error }) => error && warning(`${node}: ${kind}: ${error}`)),
-        listing.render(ofNode(alerts, chosen), missing.length ? "No alerts on the nodes that answered." : "No alerts."),
+        listing.render(ofNode(alerts, chosen), missing.length ? "No alerts on the nodes that responded." : "No alerts."),
       ];
     },
   };

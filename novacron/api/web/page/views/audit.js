@@ -1,4 +1,4 @@
-// Who did what on all nodes. The nodes search: a log may be larger than a browser can hold.
+// The audit log of all nodes. Searches run on the nodes, since a log may not fit in a browser.
 
 import { get, getOptional } from "../parts/api.js";
 import { missingNodes, NODE_COLUMN, nodeFilter } from "../parts/cluster.js";
@@ -7,11 +7,11 @@ import { moment } from "../parts/format.js";
 import { exportButton, table } from "../parts/table.js";
 import { badge, button, heading, note, row, search, warning } from "../parts/widgets.js";
 
-/** Of VMs, nodes and tokens, by id: the log has those. */
+/** Names of VMs, nodes and tokens by ID; the log records only IDs. */
 let names;
 const named = (target) => target.split("/").map((part) => names.get(part) ?? part).join("/");
 
-/** An actor is token:ID, and token:ID@NODE where that node forwarded the call. */
+/** Return the token ID of an actor: token:ID, or token:ID@NODE for a forwarded request. */
 const tokenOf = (record) => /^token:([^@]+)/.exec(record.actor)?.[1];
 
 async function loadNames() {
@@ -20,7 +20,7 @@ async function loadNames() {
   return new Map([...vms, ...elsewhere, ...nodes, ...tokens].map((one) => [one.id ?? one.node_id, one.name]));
 }
 
-/** Another node's own tokens are known only from the records of that node. */
+/** Collect token names from records, the only source for another node's local tokens. */
 function learnTokenNames(records) {
   for (const record of records) {
     if (record.details.token_name) names.set(tokenOf(record), record.details.token_name);
@@ -46,7 +46,7 @@ const COLUMNS = [
     value: (record) => record.target,
     cell: (record) => [h("span", { title: record.target }, named(record.target)), note(record.details.why)],
   },
-  { title: "By", long: true, value: (record) => record.actor, cell: actor },
+  { title: "Actor", long: true, value: (record) => record.actor, cell: actor },
 ];
 
 const EXPORTED = [
@@ -82,9 +82,9 @@ export default () => {
     render: ({ pages, nodes, records, cursor, more, damaged, missing_nodes }) => [
       heading("Audit log", nodeFilter(nodes, chosen, (id) => turn([], words, id))),
       missingNodes(missing_nodes, "audit records"),
-      damaged.map((name) => warning(`Damaged records of ${name} are left out. Run \`novacron audit verify\` there.`)),
+      damaged.map((name) => warning(`Corrupt audit records of ${name} were skipped. Run \`novacron audit verify\` on that node.`)),
       row(search((text) => turn([], text)), exportButton("audit", EXPORTED, records)),
-      table(COLUMNS, records, more ? "Nothing fits so far. Older searches on." : "Nothing fits the search."),
+      table(COLUMNS, records, more ? "No matches so far. Select Older to continue the search." : "No matches."),
       row(
         button("Newer", () => turn(pages.slice(0, -1)), { disabled: !pages.length }),
         button("Older", () => turn([...pages, cursor]), { disabled: !more }),

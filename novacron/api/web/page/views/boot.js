@@ -1,4 +1,4 @@
-// A boot of one node as a waterfall.
+// Waterfall chart of a node's boot.
 
 import { get, path } from "../parts/api.js";
 import { perNode } from "../parts/cluster.js";
@@ -70,7 +70,7 @@ export default (id) =>
     every: 60000,
     async load({ prefix }) {
       const kept = await get(`${prefix}/boot/reports`);
-      // The address may name a boot of the node that was chosen before.
+      // The URL may name a boot of the previously selected node.
       const has = id && kept.reports.some((one) => one.boot_id.startsWith(id));
       return [await get(prefix + (has ? path`/boot/reports/${id}` : "/boot")), kept];
     },

@@ -1,4 +1,4 @@
-// The parts of one node, and why one does not serve in full.
+// A node's components, with the reason for each that is not healthy.
 
 import { get } from "../parts/api.js";
 import { perNode } from "../parts/cluster.js";
@@ -13,13 +13,13 @@ const COLUMNS = [
   { title: "Component", value: (part) => part.name },
   { title: "State", cell: (part) => badge(stateOf(part)) },
   {
-    title: "Why",
+    title: "Reason",
     long: true,
     cell: (part) => (part.failure && !well(part) ? failure(part.failure) : part.health.message),
   },
   { title: "Phase", minor: true, value: (part) => part.phase },
-  { title: "Needs", minor: true, long: true, cell: (part) => note(part.requires.join(", ")) },
-  { title: "Started in", minor: true, cell: (part) => duration(part.start_seconds) },
+  { title: "Requires", minor: true, long: true, cell: (part) => note(part.requires.join(", ")) },
+  { title: "Start-up time", minor: true, cell: (part) => duration(part.start_seconds) },
 ];
 
 export default () =>

@@ -1,4 +1,4 @@
-// What changed on all nodes. Each load fetches only what is new.
+// Events of all nodes. Each poll fetches only new events.
 
 import { get } from "../parts/api.js";
 import { missingNodes, NODE_COLUMN, nodeFilter, ofNode } from "../parts/cluster.js";
@@ -21,7 +21,7 @@ const COLUMNS = [
   NODE_COLUMN,
   { title: "Kind", minor: true, value: (event) => event.kind },
   { title: "Name", value: (event) => event.name },
-  { title: "Change", long: true, value: change },
+  { title: "Details", long: true, value: change },
 ];
 
 export default () => {
@@ -52,7 +52,7 @@ export default () => {
     render: ({ missing, nodes }) => [
       heading("Events", nodeFilter(nodes, chosen, choose)),
       missingNodes(ofNode(missing, chosen), "events"),
-      [...lost].map((name) => warning(`Events of ${name} may be missing: it restarted, or has dropped them.`)),
+      [...lost].map((name) => warning(`Events of ${name} may be missing: the node restarted or discarded them.`)),
       listing.render(ofNode(events, chosen), "No events yet."),
     ],
   };

@@ -1,4 +1,4 @@
-// The images of all nodes. A node fetches one that it lacks, or uses it in place in a shared pool.
+// Images of all nodes. A node fetches a missing image, or uses it in place in a shared pool.
 
 import { call, get, path, post, upload } from "../parts/api.js";
 import { clusterHeading } from "../parts/cluster.js";
@@ -9,12 +9,12 @@ import { create } from "../parts/machine-forms.js";
 import { listColumn, Listing } from "../parts/table.js";
 import { action, note, share } from "../parts/widgets.js";
 
-const KINDS = { disk: "Disk", iso: "Installation medium", boot: "Kernel or initial file system" };
+const KINDS = { disk: "Disk", iso: "ISO", boot: "Kernel or initrd" };
 
 const described = () => [
   nameField("", false),
-  select("Kind", "kind", [["", "Tell by its content"], ...Object.entries(KINDS)]),
-  field("SHA-256", "sha256", { placeholder: "Optional", hint: "A file with another hash is refused" }),
+  select("Kind", "kind", [["", "Detect automatically"], ...Object.entries(KINDS)]),
+  field("SHA-256", "sha256", { placeholder: "Optional", hint: "The file is rejected if its checksum differs" }),
 ];
 
 function send() {
@@ -28,12 +28,12 @@ function send() {
 }
 
 function download() {
-  const url = field("URL", "url", { type: "url", required: true, hint: "The node fetches it, not your browser" });
+  const url = field("URL", "url", { type: "url", required: true, hint: "Downloaded by the node, not by your browser" });
   ask("Import image", "Import", [url, described()], (wanted) => post("/images", wanted));
 }
 
 const remove = (image) =>
-  confirm(`Delete ${image.reference}`, "Delete", "The image is removed from all nodes.", () =>
+  confirm(`Delete ${image.reference}`, "Delete", "The image will be removed from all nodes.", () =>
     call("DELETE", path`/cluster/images/${image.id}`),
   );
 
@@ -54,7 +54,7 @@ const COLUMNS = [
   {
     end: true,
     cell: (image) => [
-      image.kind !== "boot" && action("Create machine", () => prepare(() => create(image))),
+      image.kind !== "boot" && action("Create VM", () => prepare(() => create(image))),
       action("Delete", () => remove(image)),
     ],
   },
@@ -67,7 +67,7 @@ export default () => {
     load: () => get("/cluster/images"),
     render: ({ images }) => [
       clusterHeading("Images", action("Import from URL", download), action("Upload image", send, "primary")),
-      listing.render(images, "No images yet. Upload a cloud image or an installation medium."),
+      listing.render(images, "No images yet. Upload a cloud image or an ISO."),
     ],
   };
 };

@@ -1,4 +1,4 @@
-// The ways from one node to others: what each carries, and what it is expected to.
+// A node's links to its peers: current transfers and predicted bandwidth.
 
 import { get } from "../parts/api.js";
 import { perNode } from "../parts/cluster.js";
@@ -8,14 +8,14 @@ import { table } from "../parts/table.js";
 import { badge, card, empty, facts, note } from "../parts/widgets.js";
 
 const FLOWS = [
-  { title: "Sending", cell: (flow) => `${flow.kind} ${flow.name}` },
+  { title: "Transfer", cell: (flow) => `${flow.kind} ${flow.name}` },
   { title: "Rate", cell: (flow) => rate(flow.rate_bps) },
-  { title: "Held to", minor: true, cell: (flow) => rate(flow.held_bps || null) },
+  { title: "Rate limit", minor: true, cell: (flow) => rate(flow.held_bps || null) },
   { title: "Deadline", minor: true, cell: (flow) => moment(flow.deadline_at) },
 ];
 
 function history(all) {
-  // Samples are of the seconds under load, which may be days apart: the last five minutes of them.
+  // Samples exist only for seconds under load and may be days apart: show the last five minutes.
   const end = all.at(-1).at;
   const samples = all.filter((sample) => sample.at > end - 300);
   return graph({ samples, end, step_seconds: 2 }, { rate_bps: "Measured" }, rate, { band: ["low_bps", "high_bps"] });
@@ -26,12 +26,12 @@ const shown = ({ band, ...link }) =>
     `To ${link.name}`,
     facts({
       State: badge(link.state),
-      Now: rate(link.rate_bps),
-      "Next 30 s under load": band && [
+      "Current rate": rate(link.rate_bps),
+      "Predicted rate (next 30 s under load)": band && [
         rate(band.median_bps),
-        note(`Between ${rate(band.low_bps)} and ${rate(band.high_bps)} four times out of five`),
+        note(`80 % interval: ${rate(band.low_bps)} to ${rate(band.high_bps)}`),
       ],
-      Prediction: [link.expert ?? "none", note(link.why)],
+      Predictor: [link.expert ?? "none", note(link.why)],
     }),
     link.history.length > 0 && history(link.history),
     link.flows.length > 0 && table(FLOWS, link.flows),
@@ -43,6 +43,6 @@ export default () =>
     every: 1000,
     load: ({ prefix }) => get(`${prefix}/links?history=300`),
     render: ({ links }, node) => ({
-      content: links.length ? byName(links).map(shown) : empty(`No links yet. One opens when ${node.name} sends a VM or a file.`),
+      content: links.length ? byName(links).map(shown) : empty(`No links yet. A link opens when ${node.name} sends a VM or a file.`),
     }),
   });
