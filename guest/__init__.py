@@ -1,1 +1,1 @@
-"""The small guest: what ``make demo`` shows and tests boot. ``python -m guest`` builds it."""
+"""The small guest that ``make demo`` and the tests boot. ``python -m guest`` builds it."""

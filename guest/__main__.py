@@ -1,4 +1,4 @@
-"""``python -m guest``: builds the small guest and says where it is."""
+"""Entry point of ``python -m guest``, which builds the small guest."""
 
 from __future__ import annotations
 

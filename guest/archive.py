@@ -1,4 +1,4 @@
-"""Writes the kernel's archive of a first file system ("newc"), device nodes too, without root."""
+"""Writer for initramfs archives (cpio "newc"), including device nodes, without root."""
 
 from __future__ import annotations
 
@@ -8,13 +8,13 @@ from dataclasses import dataclass, field
 
 @dataclass
 class Archive:
-    """Files at their paths, without a leading slash. Folders must come before what is in them."""
+    """An in-memory cpio archive. Paths have no leading slash."""
 
     _parts: list[bytes] = field(default_factory=list)
     _names: set[str] = field(default_factory=set)
 
     def folder(self, path: str) -> None:
-        """A folder, and those it stands in."""
+        """Add a directory and any missing parents."""
         if path and path not in self._names:
             self.folder(path.rpartition("/")[0])
             self._add(path, stat.S_IFDIR | 0o755)
@@ -35,7 +35,7 @@ class Archive:
         return path in self._names
 
     def finish(self) -> bytes:
-        """The whole archive. Nothing can be added after it."""
+        """Append the trailer and return the archive. Nothing may be added afterwards."""
         self._add("TRAILER!!!", 0)
         return b"".join(self._parts)
 
@@ -44,7 +44,7 @@ class Archive:
     ) -> None:
         self._names.add(path)
         name = path.encode() + b"\0"
-        # inode, mode, user, group, links, time, size, device (2), node's device (2), name, checksum
+        # inode, mode, uid, gid, nlink, mtime, size, dev (2), rdev (2), name size, checksum
         numbers = (len(self._names), mode, 0, 0, 1, 0, len(data), 0, 0, *device, len(name), 0)
         header = b"070701" + b"".join(b"%08X" % number for number in numbers) + name
         self._parts += [_padded(header), _padded(data)]

@@ -1,7 +1,7 @@
-"""Builds ``.guest/kernel`` and ``.guest/initrd`` from Debian's packages, once and in seconds.
+"""Build ``.guest/kernel`` and ``.guest/initrd`` from Debian packages.
 
-The packages are fetched and read, never installed: this machine keeps the kernel it boots with.
-What was built from the same sources is left as it is; ``rm -r .guest`` is how to get a newer kernel.
+The packages are unpacked, never installed, so the host's kernel is unaffected. The result is reused
+until the sources change; run ``rm -r .guest`` to get a newer kernel.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ CHECKOUT = SOURCES.parent
 FOLDER = CHECKOUT / ".guest"
 
 READY = "NovaCron guest ready"
-"""What the guest says on its console when its first process answers."""
+"""The line that the guest prints on its console once init is ready."""
 
 APPEND = (
     "console=ttyS0 quiet cryptomgr.notests mitigations=off nokaslr noreplace-smp rodata=off "
@@ -34,11 +34,11 @@ APPEND = (
     "bpf_key_sig_kfuncs_init,trace_eval_init,tracer_init_tracefs,init_blk_tracer,"
     "init_kprobe_trace,crypto_kdf108_init,blake2s_mod_init,init_encrypted,slab_sysfs_init"
 )
-"""The kernel's command line in tests. It leaves out self-tests, hardening, tracing and the parsing of
-BPF's types, which are slow to emulate."""
+"""The kernel command line for tests. It disables self-tests, hardening, tracing and BTF parsing,
+which are slow under emulation."""
 
 KERNEL = "linux-image-cloud-amd64"
-"""The package that depends on the newest kernel for virtual machines."""
+"""The metapackage that depends on the newest kernel for VMs."""
 
 TOOLS = ("busybox-static", "qemu-guest-agent")
 
@@ -51,21 +51,21 @@ LOADED = (
     "evdev",
     "button",
 )
-"""What every guest loads at its start, with what these depend on."""
+"""Kernel modules that every guest loads at boot, along with their dependencies."""
 
 MODULES = (*LOADED, "isofs")
-"""With the file system of a cloud-init seed."""
+"""All modules in the initrd; isofs is for the cloud-init seed."""
 
 FILES = r"/bin/busybox$|/sbin/qemu-ga$|/boot/vmlinuz-|/modules\.builtin$|\.ko(\.xz)?$"
-"""Of all that the packages hold, what is unpacked. Debian 13 compresses its modules."""
+"""The files to unpack from the packages. Debian 13 compresses its modules."""
 
 
 class GuestError(Exception):
-    """The guest cannot be built here. The text says why, and what to do."""
+    """Building or running a test guest failed. The message gives the cause and remedy."""
 
 
 def build(say: Callable[[str], None]) -> tuple[Path, Path]:
-    """The kernel and the initrd, built if need be."""
+    """Return the paths of the kernel and initrd, building them if needed."""
     kernel, initrd, stamp = FOLDER / "kernel", FOLDER / "initrd", FOLDER / "built-from"
     wanted = _fingerprint()
 
@@ -78,7 +78,7 @@ def build(say: Callable[[str], None]) -> tuple[Path, Path]:
         return kernel, initrd
     FOLDER.mkdir(exist_ok=True)
     with (FOLDER / "lock").open("w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)  # another build may be at it: then take what it made
+        fcntl.flock(lock, fcntl.LOCK_EX)  # a concurrent build may finish first
         if is_built():
             return kernel, initrd
         packages = FOLDER / "packages"
@@ -113,7 +113,7 @@ def _replace(path: Path, data: bytes) -> None:
 
 
 def _is_complete(packages: Path) -> bool:
-    """Whether an earlier fetch kept every module that the guest needs now."""
+    """Return whether an earlier download contains every module that the guest needs."""
     try:
         _module_dependencies(packages)
     except GuestError:
@@ -122,15 +122,15 @@ def _is_complete(packages: Path) -> bool:
 
 
 def _fetch(folder: Path, say: Callable[[str], None]) -> None:
-    """Downloads the packages and unpacks of them what the guest is made of."""
+    """Download the packages and unpack the files that the guest needs into *folder*."""
     if not shutil.which("apt-get") or not shutil.which("dpkg-deb"):
-        raise GuestError("The guest is made of Debian's packages, and this machine has no apt-get.")
+        raise GuestError("Building the guest requires Debian's apt-get and dpkg-deb.")
     with tempfile.TemporaryDirectory(prefix="fetch-", dir=FOLDER) as name:
         new = Path(name)
         try:
             _download(new, [], say)
         except GuestError:
-            # No package lists, or so old that their files left the mirror. Lists of its own need no root.
+            # The package lists are missing or stale. Updating a private copy needs no root.
             (new / "lists/partial").mkdir(parents=True)
             own_lists = ["-o", f"Dir::State::Lists={new}/lists", "-o", f"Dir::Cache={new}"]
             run("apt-get", "-q", *own_lists, "update")
@@ -155,7 +155,7 @@ def _download(folder: Path, apt_options: list[str], say: Callable[[str], None]) 
     ).stdout
     found = re.search(r"Depends: (linux-image-\d\S*)", shown)
     if found is None:
-        raise GuestError(f"apt knows no {KERNEL}. Add Debian's main for amd64 to apt's sources.")
+        raise GuestError(f"Package {KERNEL} not found. Add Debian main for amd64 to apt's sources.")
     say(f"Fetching {found[1]}, {' and '.join(TOOLS)}")
     run("apt-get", "-q", *apt_options, "download", found[1], *TOOLS, cwd=folder)
 
@@ -176,11 +176,11 @@ def _unpack(package: Path, folder: Path) -> None:
                 path.write_bytes(data.read())
                 path.chmod(member.mode)
     if process.returncode:
-        raise GuestError(f"{package.name} cannot be unpacked.")
+        raise GuestError(f"Cannot unpack {package.name}.")
 
 
 def run(*command: str, cwd: Path | None = None, path: str = "") -> str:
-    """What the command prints. *path*: where it may stand besides the usual places."""
+    """Run a command and return its output. *path* is appended to ``PATH``."""
     environment = {**os.environ, "PATH": f"{os.environ.get('PATH', os.defpath)}:{path}"}
     done = subprocess.run(command, cwd=cwd, capture_output=True, text=True, env=environment)
     if done.returncode:
@@ -197,7 +197,7 @@ def _initrd(packages: Path) -> bytes:
     for name in ("proc", "sys", "tmp", "run", "root", "seed", "mnt", "var"):
         archive.folder(name)
     archive.link("var/run", "/run")
-    # Whatever path a program was built for, everything is in /bin and /lib.
+    # Everything is in /bin and /lib, whichever paths a program was built for.
     archive.link("sbin", "bin")
     archive.link("lib64", "lib")
     archive.link("usr", ".")
@@ -223,7 +223,7 @@ def _initrd(packages: Path) -> bytes:
 
 
 def add_modules(archive: Archive, packages: Path) -> None:
-    """The kernel's modules, where modprobe finds them, and in etc/modules what to load."""
+    """Add the kernel modules, modules.dep and the etc/modules load list to *archive*."""
     version = next((packages / "lib/modules").iterdir()).name
     files, needs = _module_files(packages), _module_dependencies(packages)
     for name in sorted(needs):
@@ -233,7 +233,7 @@ def add_modules(archive: Archive, packages: Path) -> None:
 
 
 def _module_name(file_name: str) -> str:
-    """As the kernel spells it, which takes a dash for an underscore."""
+    """Return a module file's kernel name, with underscores for dashes."""
     return Path(file_name).name.partition(".")[0].replace("-", "_")
 
 
@@ -247,7 +247,7 @@ def _read_module(path: Path) -> bytes:
 
 
 def _module_dependencies(packages: Path) -> dict[str, list[str]]:
-    """Each module that the guest needs, with those it depends on. Built-in drivers need none."""
+    """Map each required module to its direct dependencies, omitting built-in drivers."""
     files = _module_files(packages)
     built_in = {
         _module_name(line)
@@ -272,7 +272,7 @@ def _module_dependencies(packages: Path) -> dict[str, list[str]]:
 
 
 def _stripped(module: bytes) -> bytes:
-    """The module without its signature and types: an emulated guest would read them for a second."""
+    """Strip a module's signature and BTF, which take an emulated guest a second to read."""
     with tempfile.TemporaryDirectory(prefix="module-", dir=FOLDER) as folder:
         path = Path(folder, "module.ko")
         path.write_bytes(module)
@@ -281,7 +281,7 @@ def _stripped(module: bytes) -> bytes:
 
 
 def _modules_dep(needs: dict[str, list[str]]) -> str:
-    """What modprobe reads: a module, then all it needs, of which the last is loaded first."""
+    """Render modules.dep: each module, then all its dependencies in reverse load order."""
     order = [*TopologicalSorter(needs).static_order()]
     all_needs: dict[str, set[str]] = {}
     lines = []
@@ -293,7 +293,7 @@ def _modules_dep(needs: dict[str, list[str]]) -> str:
 
 
 def _libraries(program: Path) -> Iterator[Path]:
-    """What the guest agent is linked to. QEMU needs the same libraries, so they are here."""
+    """Yield the shared libraries of *program*. QEMU installs those of the guest agent."""
     for line in run("ldd", str(program)).splitlines():
         if "not found" in line:
             raise GuestError(
@@ -307,7 +307,7 @@ def _libraries(program: Path) -> Iterator[Path]:
 def _compile(source: Path) -> bytes:
     compiler = os.environ.get("CC", "cc")
     if not shutil.which(compiler):
-        raise GuestError(f"There is no C compiler ({compiler}). Install the package gcc.")
+        raise GuestError(f"C compiler {compiler} not found. Install the package gcc.")
     with tempfile.TemporaryDirectory(prefix="compile-", dir=FOLDER) as folder:
         program = Path(folder, "program")
         run(compiler, "-O2", "-static", "-s", "-o", str(program), str(source))

@@ -1,8 +1,7 @@
-"""Builds ``.guest/debian.qcow2``: a Debian that reads cloud-init's seed, as a distribution's images do.
+"""Build ``.guest/debian.qcow2``, a Debian image with cloud-init like the official ones.
 
-It boots by itself (GRUB in its first sectors, a BIOS), has an ssh server and the guest agent, and
-grows its file system into a larger disk. Made of packages alone, without a loop device or a mount; only
-``mmdebstrap`` needs root.
+The image boots through GRUB on BIOS, runs an SSH server and the guest agent, and grows its file
+system to fill the disk. The build needs no loop device or mount; only ``mmdebstrap`` needs root.
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ IMAGE = FOLDER / "debian.qcow2"
 USER = "debian"
 
 PACKAGES = (
-    *("cloud-init", "cloud-guest-utils", "e2fsprogs", "fdisk"),  # the last three: a disk that grew
+    *("cloud-init", "cloud-guest-utils", "e2fsprogs", "fdisk"),  # the last three: for resizing
     *("systemd-sysv", "udev", "dbus", "sudo", "openssh-server", "qemu-guest-agent"),
     *("iproute2", "ifupdown", "isc-dhcp-client"),
 )
@@ -32,10 +31,10 @@ LEFT_OUT = ("/usr/share/man/*", "/usr/share/locale/*", "/usr/share/doc/*")
 
 SECTOR = 512
 FIRST = 2048
-"""Where the file system begins, in sectors. GRUB lies before it."""
+"""GRUB occupies the sectors before the partition."""
 DISK_BYTES = 1024**3
 
-# Under emulation on a busy machine, udev needs more than the 90 s that systemd waits for a device.
+# Under emulation on a busy host, udev exceeds systemd's 90 s device timeout.
 BOOT = f"""\
 linux /boot/vmlinuz root=/dev/vda1 rw {APPEND} systemd.default_device_timeout_sec=1800 \
 systemd.default_timeout_start_sec=1800
@@ -45,7 +44,7 @@ boot
 
 INIT = """\
 #!/bin/busybox sh
-# Debian's own first file system would look for disks for half a minute under emulation.
+# Debian's own initramfs would probe for disks for half a minute under emulation.
 /bin/busybox mount -t devtmpfs dev /dev
 /bin/busybox modprobe -a $(/bin/busybox cat /etc/modules) isofs
 /bin/busybox mount -t ext4 /dev/vda1 /root
@@ -63,7 +62,7 @@ FILES = {
 
 
 def build_debian(say: Callable[[str], None]) -> Path:
-    """The image, built if need be."""
+    """Return the path of the Debian image, building it if needed."""
     wanted = hashlib.sha256(Path(__file__).read_bytes()).hexdigest()
     stamp = FOLDER / "debian-built-from"
     kernel, _ = build(say)
@@ -72,7 +71,9 @@ def build_debian(say: Callable[[str], None]) -> Path:
         if IMAGE.exists() and stamp.exists() and stamp.read_text() == wanted:
             return IMAGE
         if not shutil.which("mmdebstrap") or os.geteuid() != 0:
-            raise GuestError("The image is built by mmdebstrap, as root: apt install mmdebstrap.")
+            raise GuestError(
+                "Building the image requires root and mmdebstrap: apt install mmdebstrap."
+            )
         with tempfile.TemporaryDirectory(prefix="debian-", dir=FOLDER) as folder:
             _build(Path(folder), kernel, say)
         stamp.write_text(wanted)
@@ -81,7 +82,7 @@ def build_debian(say: Callable[[str], None]) -> Path:
 
 def _build(folder: Path, kernel: Path, say: Callable[[str], None]) -> None:
     first_sectors = _first_sectors(folder)  # first: it fails in seconds, not after minutes
-    say("Installing Debian into a folder: a minute or some")
+    say("Installing Debian into a directory (takes a few minutes)")
     root = folder / "root"
     run(
         "mmdebstrap",
@@ -99,7 +100,7 @@ def _build(folder: Path, kernel: Path, say: Callable[[str], None]) -> None:
     shutil.copyfile(kernel, root / "boot/vmlinuz")
     (root / "boot/initrd").write_bytes(_initrd())
 
-    say("Making the image")
+    say("Creating the image")
     disk = folder / "disk"
     with disk.open("wb") as file:
         file.truncate(DISK_BYTES)
@@ -132,10 +133,10 @@ def _initrd() -> bytes:
 
 
 def _first_sectors(folder: Path) -> bytes:
-    """GRUB and the table of partitions: what grub-install writes, which wants a device for it."""
+    """Build the MBR and GRUB core image. Replaces grub-install, which needs a device."""
     grub = folder / "grub"
     grub.mkdir()
-    # grub-mkimage is linked to the last one, which a small Debian 13 lacks.
+    # grub-mkimage links against libdevmapper, which a minimal Debian 13 lacks.
     run("apt-get", "-q", "download", "grub-pc-bin", "grub-common", "libdevmapper1.02.1", cwd=grub)
     for package in grub.glob("*.deb"):
         run("dpkg-deb", "-x", str(package), str(grub))
@@ -153,7 +154,7 @@ def _first_sectors(folder: Path) -> bytes:
     )
     needed = ("biosdisk", "part_msdos", "ext2", "linux", "normal", "configfile")
     run(*make, "-p", "(hd0,msdos1)/boot/grub", *needed)
-    # The boot sector loads what begins in the next one.
+    # The boot sector loads the core image from the next sector.
     boot = (modules / "boot.img").read_bytes()[:440]
     sectors = (DISK_BYTES // SECTOR) - FIRST
     partition = struct.pack(

@@ -1,4 +1,4 @@
-"""``make demo``: a first virtual machine under a node, and how to go on from there."""
+"""``make demo``: start a node with a first VM, and suggest next steps."""
 
 from __future__ import annotations
 
@@ -24,9 +24,9 @@ PACKAGES = {"qemu-system-x86_64": "qemu-system-x86", "qemu-img": "qemu-utils"}
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="make demo", description=__doc__)
-    parser.add_argument("--once", action="store_true", help="end when all of it was shown")
+    parser.add_argument("--once", action="store_true", help="exit after the demonstration")
     args = parser.parse_args()
-    # Also where a shell that started this in the background has it ignore Ctrl-C.
+    # A shell may have set SIGINT to be ignored for a background job.
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, signal.default_int_handler)
     folder = Path(tempfile.mkdtemp(prefix="novacron-demo-"))
@@ -42,7 +42,7 @@ def main() -> int:
                 _how_to_go_on(node)
                 signal.pause()
     except KeyboardInterrupt:
-        _say("\nEnding the demo")
+        _say("\nStopping the demo")
     except GuestError as exc:
         print(f"demo: {exc}", file=sys.stderr)
         return 1
@@ -75,7 +75,7 @@ def _show(node: Node, kernel: Path, initrd: Path) -> None:
     _say("\n$ novacron vm console demo --log")
     console = Path(json.loads(node.command("vm", "show", "demo", "--json"))["console_log"])
     node.wait_for(READY, console)
-    # Behind these lines stands a prompt, with sequences that would have this terminal answer.
+    # Omit the prompt that follows: its escape sequences would make this terminal reply.
     _say("\n".join(_until_ready(node.command("vm", "console", "demo", "--log"))))
 
     address = f"http://127.0.0.1:{port}/"
@@ -93,7 +93,7 @@ def _until_ready(log: str) -> Iterator[str]:
 
 def _how_to_go_on(node: Node) -> None:
     _say(f"""
-All of it runs until Ctrl-C. In another terminal:
+The node and VM run until you press Ctrl-C. In another terminal:
 
   cd {shlex.quote(str(CHECKOUT))} && . .venv/bin/activate
   export NOVACRON_DATA_DIR={shlex.quote(str(node.data))}

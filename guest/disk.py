@@ -1,4 +1,4 @@
-"""A disk with a file system that holds real files, as the image that a system is installed from does."""
+"""Build disk images that contain real files, as an OS image does."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ from collections.abc import Iterator
 from pathlib import Path
 
 FILES = Path("/usr/lib/x86_64-linux-gnu")
-"""This machine's own libraries: figures of compression are worthless with invented data."""
+"""The host's libraries: compression figures are meaningless with synthetic data."""
 MIB = 1 << 20
 
 
 def build_disk(path: Path, mib: int) -> None:
-    """Make at *path* a compressed qcow2 image with about so many MiB of files."""
+    """Create a compressed qcow2 image at *path* with about *mib* MiB of files."""
     with tempfile.TemporaryDirectory(prefix="disk-", dir=path.parent) as name:
         tree, plain = Path(name) / "tree", Path(name) / "plain"
         tree.mkdir()

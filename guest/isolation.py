@@ -1,7 +1,7 @@
-"""A network namespace with loopback alone, so that the guests of a test cannot leave this host.
+"""A loopback-only network namespace that keeps test guests off the network.
 
-QEMU's user networking gives a guest whatever QEMU itself can reach, and a distribution's image looks
-for time servers and mirrors as soon as it boots.
+QEMU's user networking lets a guest reach whatever QEMU can, and distribution images contact time
+servers and mirrors as soon as they boot.
 """
 
 from __future__ import annotations
@@ -20,9 +20,9 @@ _SIOCSIFFLAGS, _IFF_UP = 0x8914, 1
 
 
 def isolate_network() -> bool:
-    """Moves this thread, and all that it starts from now on, into the namespace for good.
+    """Move this thread and its future children into a loopback-only network namespace.
 
-    Fetch packages first. Returns whether the kernel allowed it, and warns if it did not.
+    This is permanent, so fetch packages first. Warns and returns False if the kernel refuses.
     """
     # Tried in a child first: some systems grant a user namespace, but no privilege inside it.
     trial = subprocess.run([sys.executable, __file__], capture_output=True, text=True)
@@ -31,7 +31,10 @@ def isolate_network() -> bool:
             raise OSError(trial.stderr.strip().rpartition("\n")[2])
         _enter()
     except OSError as error:
-        print(f"Guests can reach this host's network: no namespace ({error})", file=sys.stderr)
+        print(
+            f"Cannot create a network namespace ({error}): guests can reach this host's network",
+            file=sys.stderr,
+        )
         return False
     return True
 

@@ -1,17 +1,16 @@
 /*
- * The guest's memory, filled and written to on request, with a sum that tells whether a write was
- * lost: a guest that merely answers after a move or a restore may have lost thousands of them.
+ * Fills and dirties guest memory on request, with a checksum that detects lost writes: a guest can
+ * still respond after a migration or restore that lost thousands of them.
  *
- *   memory REQUEST...    asks the server, which the first request starts
- *   memory serve         answers lines at /run/memory and at the port of the name PORT
+ * - memory REQUEST...: send a request; the first one starts the server.
+ * - memory serve: serve requests on /run/memory and on the virtio-serial port PORT.
  *
- * A request is a line, and so is its answer:
- *
- *   fill MIB [random]            "filled PAGES": the guest's own files in random order, or noise
- *   dirty PAGES [WORDS [MIB]]    "ok": from now on, so many pages a second, so many words of 8
- * bytes in each (8), within the first so many MiB (all); 0 stops it stat "written PAGES late
- * PAGES": since fill; late is what the processor could not do in time, and is left out check "good
- * SUM" or "LOST SUM"
+ * Requests and responses are single lines:
+ * - fill MIB [random]: fill with the guest's files, or noise. Returns "filled PAGES".
+ * - dirty PAGES [WORDS [MIB]]: write WORDS (8) 8-byte words in each of PAGES pages per second,
+ *   within the first MIB MiB (all). 0 pages stops writing. Returns "ok".
+ * - stat: returns "written PAGES late PAGES" since fill; late pages were skipped for lack of CPU.
+ * - check: returns "good SUM" or "LOST SUM".
  */
 #define _GNU_SOURCE
 #include <dirent.h>
@@ -34,30 +33,30 @@
 #define SOCKET "/run/memory"
 
 enum {
-    PAGE = 4096,
-    PAGE_WORDS = PAGE / 8,
+    PAGE_BYTES = 4096,
+    PAGE_WORDS = PAGE_BYTES / 8,
     PAGES_PER_MIB = 256,
-    BURST = 256, /* pages written before requests have a turn */
-    LINE_SIZE = 256,
-    CLOSED_WAIT_MS = 20, /* nobody listens at the port's other end: poll would return at once */
+    BURST_PAGES = 256, /* written between polls for requests */
+    LINE_BYTES = 256,
+    CLOSED_WAIT_MS = 20, /* poll returns at once while the port has no peer */
 };
 
 struct port {
     int fd;
     size_t used;
-    char line[LINE_SIZE];
+    char line[LINE_BYTES];
 };
 
 static uint64_t *arena;
 static uint64_t arena_pages;
-static uint64_t sum; /* of all words of the arena, kept by whoever writes one */
+static uint64_t sum; /* of all words in the arena; updated on every write */
 static uint64_t written, late;
 static uint64_t rate, words, within; /* pages a second, words in each, pages to choose from */
 static uint64_t since_ns, since_written;
 static uint64_t random_state = 88172645463325252U;
 
-/* xorshift64: as fast as memory, and the same in each run. */
-static uint64_t any(void)
+/* Return the next xorshift64 value: fast, and the same sequence in every run. */
+static uint64_t next_random(void)
 {
     random_state ^= random_state << 13;
     random_state ^= random_state >> 7;
@@ -73,7 +72,7 @@ static uint64_t now_ns(void)
     return (uint64_t)now.tv_sec * 1000000000U + (uint64_t)now.tv_nsec;
 }
 
-static uint64_t add_up(void)
+static uint64_t sum_arena(void)
 {
     uint64_t total = 0;
 
@@ -83,22 +82,22 @@ static uint64_t add_up(void)
     return total;
 }
 
-/* Copies runs of pages out of one file of the guest, as a page cache would hold them. */
+/* Copy a random run of a file's pages to arena page `at`. Returns the next free page. */
 static uint64_t copy_file(const char *path, uint64_t at)
 {
     struct stat status;
     int fd = open(path, O_RDONLY | O_CLOEXEC);
 
-    if (fd < 0 || fstat(fd, &status) || !S_ISREG(status.st_mode) || status.st_size < PAGE) {
+    if (fd < 0 || fstat(fd, &status) || !S_ISREG(status.st_mode) || status.st_size < PAGE_BYTES) {
         if (fd >= 0) {
             close(fd);
         }
         return at;
     }
-    uint64_t pages = (uint64_t)status.st_size / PAGE;
-    uint64_t run = 1 + any() % 32, from = any() % pages;
+    uint64_t pages = (uint64_t)status.st_size / PAGE_BYTES;
+    uint64_t run = 1 + next_random() % 32, from = next_random() % pages;
     for (; run && at < arena_pages && from < pages; run--, from++, at++) {
-        if (pread(fd, arena + at * PAGE_WORDS, PAGE, (off_t)(from * PAGE)) != PAGE) {
+        if (pread(fd, arena + at * PAGE_WORDS, PAGE_BYTES, (off_t)(from * PAGE_BYTES)) != PAGE_BYTES) {
             break;
         }
     }
@@ -108,7 +107,7 @@ static uint64_t copy_file(const char *path, uint64_t at)
 
 static const char *const sources[] = {"/bin", "/lib/modules", "/lib"};
 
-/* The files of the guest's own system: figures of compression are worthless with invented data. */
+/* Fill the arena from the guest's files: synthetic data would distort compression figures. */
 static uint64_t fill_from_files(void)
 {
     uint64_t at = 0;
@@ -134,37 +133,37 @@ static uint64_t fill_from_files(void)
     return at;
 }
 
-static void fill(uint64_t mib, int noise, char *answer)
+static void fill_arena(uint64_t mib, int noise, char *response)
 {
     if (arena) {
-        munmap(arena, arena_pages * PAGE);
+        munmap(arena, arena_pages * PAGE_BYTES);
         arena = NULL;
     }
     rate = written = late = sum = 0;
     arena_pages = mib * PAGES_PER_MIB;
     void *memory =
-        mmap(NULL, arena_pages * PAGE, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
+        mmap(NULL, arena_pages * PAGE_BYTES, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
     if (memory == MAP_FAILED) {
         arena_pages = 0;
-        snprintf(answer, LINE_SIZE, "error: %s\n", strerror(errno));
+        snprintf(response, LINE_BYTES, "error: %s\n", strerror(errno));
         return;
     }
     arena = memory;
     for (uint64_t i = (noise ? 0 : fill_from_files()) * PAGE_WORDS; i < arena_pages * PAGE_WORDS;
          i++) {
-        arena[i] = any();
+        arena[i] = next_random();
     }
-    sum = add_up();
-    snprintf(answer, LINE_SIZE, "filled %" PRIu64 "\n", arena_pages);
+    sum = sum_arena();
+    snprintf(response, LINE_BYTES, "filled %" PRIu64 "\n", arena_pages);
 }
 
-static void answer_line(const char *line, char *answer)
+static void handle_request(const char *line, char *response)
 {
     uint64_t first = 0, second = 8, third = UINT64_MAX / PAGES_PER_MIB;
     char kind[16] = "";
 
     if (sscanf(line, "fill %" SCNu64 " %15s", &first, kind) >= 1 && first > 0) {
-        fill(first, !strcmp(kind, "random"), answer);
+        fill_arena(first, !strcmp(kind, "random"), response);
     } else if (sscanf(line, "dirty %" SCNu64 " %" SCNu64 " %" SCNu64, &first, &second, &third) >=
                1) {
         rate = arena_pages ? first : 0;
@@ -173,24 +172,24 @@ static void answer_line(const char *line, char *answer)
         within = within ? within : 1;
         since_ns = now_ns();
         since_written = 0;
-        strcpy(answer, first && !arena_pages ? "error: fill comes first\n" : "ok\n");
+        strcpy(response, first && !arena_pages ? "error: run fill first\n" : "ok\n");
     } else if (!strcmp(line, "stat")) {
-        snprintf(answer, LINE_SIZE, "written %" PRIu64 " late %" PRIu64 "\n", written, late);
+        snprintf(response, LINE_BYTES, "written %" PRIu64 " late %" PRIu64 "\n", written, late);
     } else if (!strcmp(line, "check")) {
-        uint64_t found = add_up();
-        snprintf(answer, LINE_SIZE, "%s %016" PRIx64 "\n", found == sum ? "good" : "LOST", found);
+        uint64_t found = sum_arena();
+        snprintf(response, LINE_BYTES, "%s %016" PRIx64 "\n", found == sum ? "good" : "LOST", found);
     } else {
-        strcpy(answer, "error: fill MIB [random] | dirty PAGES [WORDS [MIB]] | stat | check\n");
+        strcpy(response, "error: fill MIB [random] | dirty PAGES [WORDS [MIB]] | stat | check\n");
     }
 }
 
 static void write_page(void)
 {
-    uint64_t *page = arena + any() % within * PAGE_WORDS;
+    uint64_t *page = arena + next_random() % within * PAGE_WORDS;
 
     for (uint64_t i = 0; i < words; i++) {
-        uint64_t *word = page + (words == PAGE_WORDS ? i : any() % PAGE_WORDS);
-        uint64_t value = any();
+        uint64_t *word = page + (words == PAGE_WORDS ? i : next_random() % PAGE_WORDS);
+        uint64_t value = next_random();
         sum += value - *word;
         *word = value;
     }
@@ -198,54 +197,53 @@ static void write_page(void)
     since_written++;
 }
 
-/* Writes what is due. Returns for how many milliseconds nothing will be. */
-static int write_due(void)
+/* Write the pages that are due. Returns the poll timeout in milliseconds. */
+static int write_due_pages(void)
 {
     if (!rate) {
         return -1;
     }
     uint64_t due = (now_ns() - since_ns) / 1000 * rate / 1000000;
-    if (due >
-        since_written + rate / 5 + BURST) { /* a fifth of a second behind: not to be caught up */
+    if (due > since_written + rate / 5 + BURST_PAGES) { /* 200 ms behind: skip the backlog */
         late += due - since_written;
         since_ns = now_ns();
         since_written = due = 0;
     }
-    for (int i = 0; i < BURST && since_written < due; i++) {
+    for (int i = 0; i < BURST_PAGES && since_written < due; i++) {
         write_page();
     }
     return since_written < due ? 0 : 1;
 }
 
-static void reply(int fd, const char *answer)
+static void reply(int fd, const char *response)
 {
-    if (write(fd, answer, strlen(answer)) < 0) {
-        /* Whoever asked is gone. */
+    if (write(fd, response, strlen(response)) < 0) {
+        /* The client disconnected. */
     }
 }
 
-/* Takes what came in. Returns whether the other end is still there. */
-static int take(struct port *port)
+/* Read and handle pending requests. Returns whether the peer is still connected. */
+static int read_requests(struct port *port)
 {
-    char answer[LINE_SIZE], byte;
+    char response[LINE_BYTES], byte;
     ssize_t got;
 
     while ((got = read(port->fd, &byte, 1)) == 1) {
         if (byte != '\n') {
-            if (port->used < LINE_SIZE - 1) {
+            if (port->used < LINE_BYTES - 1) {
                 port->line[port->used++] = byte;
             }
             continue;
         }
         port->line[port->used] = 0;
         port->used = 0;
-        answer_line(port->line, answer);
-        reply(port->fd, answer);
+        handle_request(port->line, response);
+        reply(port->fd, response);
     }
     return got < 0 && errno == EAGAIN;
 }
 
-/* The port's number depends on how many there are; its name is what the host gave it. */
+/* Open the virtio-serial port by name, since its number varies. */
 static int open_port(void)
 {
     const char *root = "/sys/class/virtio-ports";
@@ -276,8 +274,8 @@ static int serve(int listener)
     struct port port = {.fd = open_port()}, caller = {.fd = -1};
 
     for (;;) {
-        int wait = write_due();
-        /* One caller at a time: the next one waits in the queue. */
+        int wait = write_due_pages();
+        /* Serve one client at a time; the others wait in the listen queue. */
         struct pollfd polled[] = {{caller.fd < 0 ? listener : -1, POLLIN, 0},
                                   {port.fd, POLLIN, 0},
                                   {caller.fd, POLLIN, 0}};
@@ -285,11 +283,11 @@ static int serve(int listener)
             return 1;
         }
         if (polled[1].revents & POLLIN) {
-            take(&port);
+            read_requests(&port);
         } else if (polled[1].revents && !rate) {
             poll(polled, 1, CLOSED_WAIT_MS);
         }
-        if (polled[2].revents && !take(&caller)) {
+        if (polled[2].revents && !read_requests(&caller)) {
             close(caller.fd);
             caller.fd = -1;
         }
@@ -320,14 +318,14 @@ static int start_server(void)
     setsid();
     int nowhere = open("/dev/null", O_RDWR);
     for (int fd = 0; fd < 3; fd++) {
-        dup2(nowhere, fd); /* whoever waits for the end of our output would wait for ever */
+        dup2(nowhere, fd); /* or a reader of our output would never see EOF */
     }
     exit(serve(listener));
 }
 
 int main(int count, char **arguments)
 {
-    char line[LINE_SIZE] = "", answer[LINE_SIZE];
+    char line[LINE_BYTES] = "", response[LINE_BYTES];
 
     if (count == 2 && !strcmp(arguments[1], "serve")) {
         return start_server();
@@ -344,13 +342,13 @@ int main(int count, char **arguments)
     }
     reply(fd, count > 1 ? line : "\n");
     size_t used = 0;
-    for (ssize_t got; used < sizeof answer - 1 && (got = read(fd, answer + used, 1)) == 1; used++) {
-        if (answer[used] == '\n') {
+    for (ssize_t got; used < sizeof response - 1 && (got = read(fd, response + used, 1)) == 1; used++) {
+        if (response[used] == '\n') {
             used++;
             break;
         }
     }
-    answer[used] = 0;
-    fputs(answer, stdout);
-    return !used || !strncmp(answer, "error", 5) || !strncmp(answer, "LOST", 4);
+    response[used] = 0;
+    fputs(response, stdout);
+    return !used || !strncmp(response, "error", 5) || !strncmp(response, "LOST", 4);
 }

@@ -1,4 +1,4 @@
-"""A node in a folder of its own, with free ports, and the commands that a person would type."""
+"""Run a node in its own directory on free ports, and run CLI commands against it."""
 
 from __future__ import annotations
 
@@ -16,16 +16,16 @@ from typing import Any
 from guest.build import CHECKOUT, GuestError
 
 DEADLINE = 300.0
-"""For whatever a machine that is busy otherwise must do at last."""
+"""Generous, because the host may be busy."""
 
 PORTS = ("API", "NETWORK", "MONITORING", "DWCP__AMST")
 
 
 class Node:
-    """It is started and stopped as often as one likes; what it keeps stays in *folder*."""
+    """A restartable node process that stores its data in *folder*."""
 
     def __init__(self, folder: Path, **settings: str) -> None:
-        """*settings* are environment variables without their beginning: ``vm__pools="…"``."""
+        """Prepare the node. *settings* are variables without ``NOVACRON_``: ``vm__pools="…"``."""
         self.data = folder / "data"
         self.log = folder / "node.log"
         self._ready = folder / "ready.json"
@@ -35,10 +35,10 @@ class Node:
         self.process: subprocess.Popen[bytes] | None = None
 
     def start(self) -> None:
-        """Returns when it is READY."""
+        """Start the node and wait until it is READY."""
         self._ready.unlink(missing_ok=True)
         with self.log.open("ab") as log:
-            # A session of its own: Ctrl-C is for us, who end the machines first.
+            # A separate session keeps Ctrl-C from the node, so we control the shutdown order.
             self.process = subprocess.Popen(
                 [sys.executable, "-m", "novacron.boot", "--ready-file", str(self._ready)],
                 cwd=CHECKOUT,
@@ -57,17 +57,17 @@ class Node:
 
     @property
     def page(self) -> str:
-        """The address of its web page."""
+        """The URL of the node's web page."""
         return f"http://{json.loads(self._ready.read_text())['addresses']['rest']}/"
 
     def stop(self, number: signal.Signals = signal.SIGTERM) -> int:
-        """Its exit status. SIGKILL is what a crash looks like."""
+        """Signal the node and return its exit status. SIGKILL simulates a crash."""
         assert self.process is not None
         self.process.send_signal(number)
         return self.process.wait(DEADLINE)
 
     def command(self, *words: str, **more: Any) -> str:
-        """What ``novacron WORDS`` prints."""
+        """Run ``novacron WORDS`` against the node and return its output."""
         done = subprocess.run(
             [sys.executable, "-m", "novacron", *words],
             cwd=CHECKOUT,
@@ -81,20 +81,20 @@ class Node:
         return done.stdout
 
     def wait_for(self, text: str, console: Path) -> str:
-        """What a guest's console has shown, once *text* is in it."""
+        """Wait until the console log contains *text*, and return the log."""
         give_up = time.monotonic() + DEADLINE
         while True:
             shown = console.read_text(errors="replace") if console.exists() else ""
             if text in shown:
                 return shown
             if time.monotonic() > give_up:
-                raise GuestError(f"The guest did not say {text!r}. Its console:\n{shown[-3000:]}")
+                raise GuestError(f"The guest did not print {text!r}. Console log:\n{shown[-3000:]}")
             time.sleep(0.05)
 
 
 @contextlib.contextmanager
 def running(folder: Path, **settings: str) -> Iterator[Node]:
-    """A started node, of which nothing runs afterwards: no machine and no launcher either."""
+    """Run a node, and on exit stop it along with its VMs and launcher."""
     node = Node(folder, **settings)
     try:
         node.start()
@@ -106,7 +106,7 @@ def running(folder: Path, **settings: str) -> Iterator[Node]:
 
 
 def end_processes(folder: Path) -> None:
-    """End all that works below *folder*: machines outlive their node, and so does the launcher."""
+    """Kill all processes with a working directory under *folder*, such as VMs and launchers."""
     while found := [*_working_below(folder)]:
         for pid in found:
             with contextlib.suppress(ProcessLookupError):

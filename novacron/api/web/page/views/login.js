@@ -1,4 +1,4 @@
-// Trades a token for the cookie. The token is sent once, in a header, and kept nowhere.
+// Exchanges a token for a session cookie. The token is sent once, in a header, and never stored.
 
 import { call, startOver, user } from "../parts/api.js";
 import { h, update } from "../parts/dom.js";
@@ -13,7 +13,7 @@ function loginForm(look, title, hint, loggedIn) {
     event.preventDefault();
     try {
       const token = input.value.trim().replace(/^Bearer\s+/i, "");
-      if (!/^[!-~]+$/.test(token)) throw new Error("This is no token: it has spaces or special characters");
+      if (!/^[!-~]+$/.test(token)) throw new Error("Invalid token: contains spaces or special characters");
       await call("POST", "/session", undefined, { authorization: `Bearer ${token}` });
       loggedIn();
     } catch (error) {
@@ -26,9 +26,9 @@ function loginForm(look, title, hint, loggedIn) {
   return h("form", { class: look, onsubmit }, title, label, note(hint), complaint, h("button", { class: "primary" }, "Log in"));
 }
 
-/** Returns once the user is logged in. */
+/** Show the login form and wait until the user has logged in. */
 export async function logIn(main) {
-  const hint = ["The first one is in ", h("code", {}, "secrets/admin.token"), " in the node's data directory."];
+  const hint = ["The initial token is in ", h("code", {}, "secrets/admin.token"), " in the node's data directory."];
   await new Promise((resolve) => {
     main.replaceChildren(loginForm("card login", h("h1", {}, brand()), hint, resolve));
     main.querySelector("input").focus();
@@ -36,10 +36,10 @@ export async function logIn(main) {
   main.replaceChildren();
 }
 
-/** After a restart of the node. Covers the page, which continues where it was if the token is the same. */
+/** Show a login dialog after a node restart. The page resumes if the token is the same. */
 export async function logInAgain() {
   const dialog = h("dialog", { class: "locked", "aria-label": "Log in again" });
-  const hint = `A restart of ${user.node} ends all logins. The page continues where you were.`;
+  const hint = `Restarting ${user.node} ends all sessions. Log in to continue where you left off.`;
   await new Promise((resolve) => {
     dialog.append(loginForm("", h("h2", {}, "Log in again"), hint, resolve));
     dialog.onclose = () => dialog.isConnected && dialog.showModal();

@@ -1,4 +1,4 @@
-// One machine, on whichever node it is.
+// Detail view of a VM on any node.
 
 import { call, get, getOptional, path, post, user } from "../parts/api.js";
 import "../parts/consoles.js";
@@ -15,11 +15,11 @@ import { action, badge, card, empty, facts, grid, heading, note, row, warning } 
 function actions(vm) {
   if (vm.stranded) return recoverButton(vm);
   const clone = () =>
-    ask(`Clone ${vm.name}`, "Clone", [nameField(`${vm.name}-2`), check("Start it now", "start")], (wanted) =>
+    ask(`Clone ${vm.name}`, "Clone", [nameField(`${vm.name}-2`), check("Start after cloning", "start")], (wanted) =>
       post(`${of(vm)}/clone`, wanted),
     );
   const runs = vm.state !== "stopped";
-  const loss = `${runs ? "It is switched off at once. " : ""}Its disks and snapshots are lost for good.`;
+  const loss = `${runs ? "The VM will be powered off immediately. " : ""}The VM's disks and snapshots will be permanently deleted.`;
   async function remove() {
     const answer = await call("DELETE", `${of(vm)}?force=${runs}`);
     location.hash = "/machines";
@@ -29,7 +29,7 @@ function actions(vm) {
     runs ? power(vm, "Stop") : power(vm, "Start", "primary"),
     vm.state === "paused" && power(vm, "Resume", "primary"),
     vm.state === "running" && [power(vm, "Restart"), power(vm, "Pause")],
-    action("Move", () => prepare(() => move(vm))),
+    action("Migrate", () => prepare(() => move(vm))),
     action("Edit", () => edit(vm)),
     action("Fail-over", () => editFailover(vm)),
     action("Clone", clone),
@@ -41,14 +41,14 @@ function actions(vm) {
 const summary = (vm, usage, forecast) => [
   grid(
     card(
-      "Machine",
+      "VM",
       facts({
         Node: vm.node,
         Image: vm.image,
-        "Up for": vm.uptime_seconds && duration(vm.uptime_seconds),
-        "Last end": vm.last_exit,
+        Uptime: vm.uptime_seconds && duration(vm.uptime_seconds),
+        "Last exit": vm.last_exit,
         Created: moment(vm.created_at),
-        Id: vm.id,
+        ID: vm.id,
       }),
     ),
     card(
@@ -57,23 +57,23 @@ const summary = (vm, usage, forecast) => [
         vCPUs: `${vm.cpus}${vm.accelerator === "tcg" ? ", emulated" : ""}`,
         Memory: bytes(vm.memory_bytes),
         Firmware: vm.firmware.toUpperCase(),
-        Network: vm.nics.map((nic) => `${nic.bridge ?? "behind the host"} (${nic.mac})`).join(", "),
+        Network: vm.nics.map((nic) => `${nic.bridge ?? "NAT"} (${nic.mac})`).join(", "),
         Addresses: vm.addresses.join(", "),
         "Published ports": ports(vm),
       }),
     ),
     card("Fail-over and replication", failoverFacts(vm, forecast.nodes)),
   ),
-  usageGraphs("Load", usage, { vm }),
+  usageGraphs("Resource usage", usage, { vm }),
 ];
 
 function look(vm, tag) {
-  if (user.role === "viewer") return empty("Consoles need a token with the role operator.");
-  if (vm.stranded) return empty(`Its node ${vm.node} is down.`);
+  if (user.role === "viewer") return empty("Consoles require a token with the operator role.");
+  if (vm.stranded) return empty(`The VM's node ${vm.node} is down.`);
   if (tag === "guest-screen" && vm.display === "none") {
-    return empty("This machine has no screen. Give it one under Edit, then start it again.");
+    return empty("This VM has no display. Enable one under Edit, then restart the VM.");
   }
-  return vm.pid ? h(tag, { vm: vm.id }) : empty("The machine does not run.");
+  return vm.pid ? h(tag, { vm: vm.id }) : empty("The VM is not running.");
 }
 
 function snapshots(vm) {
@@ -81,21 +81,21 @@ function snapshots(vm) {
     ask(
       `Snapshot of ${vm.name}`,
       "Take snapshot",
-      [nameField(`snapshot-${vm.snapshots.length + 1}`), vm.pid && check("With its memory", "memory", true)],
+      [nameField(`snapshot-${vm.snapshots.length + 1}`), vm.pid && check("Include memory", "memory", true)],
       (wanted) => post(`${of(vm)}/snapshots`, wanted),
     );
   const restore = ({ name }) =>
-    confirm(`Restore ${name}`, "Restore", `What ${vm.name} has written since is lost.`, () =>
+    confirm(`Restore ${name}`, "Restore", `All changes to ${vm.name} since this snapshot will be lost.`, () =>
       post(`${of(vm)}/restore`, { snapshot: name }),
     );
   const remove = ({ name }) =>
-    confirm(`Delete ${name}`, "Delete", "The snapshot is lost; the machine stays as it is.", () =>
+    confirm(`Delete ${name}`, "Delete", "The snapshot will be permanently deleted. The VM is not affected.", () =>
       call("DELETE", path`/vms/${vm.id}/snapshots/${name}`),
     );
   const columns = [
-    { title: "Name", cell: (one) => [one.name, note(one.current && "The disks stand on it")] },
-    { title: "Taken", minor: true, cell: (one) => moment(one.created_at) },
-    { title: "Holds", minor: true, cell: (one) => (one.memory ? "disks and memory" : "disks") },
+    { title: "Name", cell: (one) => [one.name, note(one.current && "Current snapshot")] },
+    { title: "Created", minor: true, cell: (one) => moment(one.created_at) },
+    { title: "Contents", minor: true, cell: (one) => (one.memory ? "disks and memory" : "disks") },
     { title: "Size", cell: (one) => bytes(one.size_bytes) },
     { end: true, cell: (one) => [action("Restore", () => restore(one)), action("Delete", () => remove(one))] },
   ];
@@ -110,13 +110,13 @@ function disks(vm) {
   const grow = (disk) =>
     ask(`Grow ${disk.name}`, "Grow", sized(exactSize(disk.size_bytes)), (wanted) => send("PATCH", disk, wanted));
   const remove = (disk) =>
-    confirm(`Delete ${disk.name}`, "Delete", "All that is on the disk is lost.", () => send("DELETE", disk));
+    confirm(`Delete ${disk.name}`, "Delete", "All data on the disk will be lost.", () => send("DELETE", disk));
   const columns = [
     { title: "Name", value: (disk) => disk.name },
     { title: "Kind", minor: true, value: (disk) => disk.kind },
     { title: "Pool", minor: true, value: (disk) => disk.pool },
     { title: "Size", cell: (disk) => bytes(disk.size_bytes) },
-    { title: "Used in the pool", minor: true, cell: (disk) => bytes(disk.used_bytes) },
+    { title: "Pool space used", minor: true, cell: (disk) => bytes(disk.used_bytes) },
     {
       end: true,
       cell: (disk) => disk.kind === "disk" && [action("Grow", () => grow(disk)), action("Delete", () => remove(disk))],
@@ -138,7 +138,7 @@ export default (id, asked) => {
   const tabLink = (name) =>
     h("a", { href: path`#/machines/${id}/${name.toLowerCase()}`, "aria-current": name === tab && "page" }, name);
   return {
-    title: "Machine",
+    title: "VM",
     async load() {
       const loaded = await Promise.all([get(of({ id })), tab === "Summary" && loadUsage(of({ id }))]);
       const [vm] = loaded;
@@ -150,13 +150,13 @@ export default (id, asked) => {
       heading([vm.name, badge(vm.state), note(`on ${vm.node}`)], actions(vm)),
       [
         vm.why,
-        vm.exposed && !vm.stranded && `It would not fail over now: ${vm.exposed}`,
+        vm.exposed && !vm.stranded && `The VM cannot fail over now: ${vm.exposed}`,
         vm.pending_rollback,
-        vm.restart_needed && "Some changes wait for the next start.",
+        vm.restart_needed && "Some changes take effect at the next start.",
       ].map(
         (text) => text && warning(text),
       ),
-      h("nav", { class: "tabs", "aria-label": "Machine" }, Object.keys(TABS).map(tabLink)),
+      h("nav", { class: "tabs", "aria-label": "VM" }, Object.keys(TABS).map(tabLink)),
       TABS[tab](vm, usage, forecast),
     ],
   };

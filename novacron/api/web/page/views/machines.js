@@ -1,4 +1,4 @@
-// The machines of all nodes.
+// The VMs of all nodes.
 
 import { call, get, post } from "../parts/api.js";
 import { clusterHeading } from "../parts/cluster.js";
@@ -20,11 +20,11 @@ const COLUMNS = [
   { title: "Memory", minor: true, value: (vm) => vm.memory_bytes, cell: (vm) => bytes(vm.memory_bytes) },
   { title: "Image", minor: true, value: (vm) => vm.image },
   { title: "Addresses", minor: true, value: (vm) => vm.addresses.join(" ") },
-  { title: "Up for", minor: true, value: (vm) => vm.uptime_seconds, cell: (vm) => duration(vm.uptime_seconds) },
+  { title: "Uptime", minor: true, value: (vm) => vm.uptime_seconds, cell: (vm) => duration(vm.uptime_seconds) },
   { minor: true, end: true, cell: (vm) => NEXT[vm.state] && power(vm, NEXT[vm.state]) },
 ];
 
-/** Start a task for each of `vms`, then wait for all: one notice counts them, and names what failed. */
+/** Start a task for each VM and wait for all, with progress and failures in one notification. */
 async function forEach(title, vms, begin) {
   const show = notice(title);
   const failures = [];
@@ -42,13 +42,13 @@ async function forEach(title, vms, begin) {
 }
 
 function actionsFor(vms) {
-  const title = (verb) => `${verb} ${vms.length > 1 ? `${vms.length} machines` : vms[0].name}`;
+  const title = (verb) => `${verb} ${vms.length > 1 ? `${vms.length} VMs` : vms[0].name}`;
   const each = (verb, unless, begin) => (body) =>
     void forEach(title(verb), vms.filter((vm) => vm.state !== unless), (vm) => begin(of(vm), body));
   const start = each("Start", "running", (vm) => post(`${vm}/start`));
   const stop = each("Stop", "stopped", (vm, body) => post(`${vm}/stop`, body));
   const remove = each("Delete", "deleting", (vm) => call("DELETE", vm));
-  const loss = `Disks and snapshots are lost for good: ${vms.map((vm) => vm.name).join(", ")}.`;
+  const loss = `These VMs' disks and snapshots will be permanently deleted: ${vms.map((vm) => vm.name).join(", ")}.`;
   return [
     h("span", {}, `${vms.length} selected`),
     action("Start", start),
@@ -73,16 +73,16 @@ export default () => {
   const boxes = { tight: true, head: () => [h("span", { class: "unseen" }, "Selected"), box("Select all", found)], cell: (vm) => box(`Select ${vm.name}`, [vm]) };
   const listing = new Listing("machines", [boxes, ...COLUMNS], "Name");
   return {
-    title: "Machines",
+    title: "VMs",
     load: () => get("/cluster/vms"),
     render({ vms, elsewhere, nodes }) {
       const all = [...vms, ...elsewhere];
       found = listing.found(all);
-      // Nothing is done to a machine that the search hides.
+      // Bulk actions skip VMs that the search hides.
       const chosen = found.filter((vm) => selected.has(vm.id));
-      const none = ["No machines yet. Add an ", link("image", "images"), ", then create a machine from it."];
+      const none = ["No VMs yet. Add an ", link("image", "images"), ", then create a VM from it."];
       return [
-        clusterHeading("Machines", action("Create machine", () => prepare(create), "primary")),
+        clusterHeading("VMs", action("Create VM", () => prepare(create), "primary")),
         byName(nodes).map((node) => node.status !== "up" && warning(`${node.name}: ${node.why}`)),
         listing.render(all, none, chosen.length > 0 && actionsFor(chosen)),
       ];

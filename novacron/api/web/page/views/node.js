@@ -1,4 +1,4 @@
-// One node of the cluster as a host of machines.
+// Detail view of a node.
 
 import { call, get, getOptional, on, path, post } from "../parts/api.js";
 import { memoryShare, poolShare, stateOf, vcpuShare } from "../parts/capacity.js";
@@ -14,8 +14,8 @@ function actions(node) {
     action(verb, () => ask(`${verb} ${node.name}`, verb, [h("p", {}, meaning), field("Reason", "reason")], send(verb)));
   const open = (verb) => action(verb, () => attempt(send(verb), `${verb} ${node.name}`));
   return [
-    node.cordoned ? [open("Uncordon"), open("Undrain")] : close("Cordon", "It takes no new machines."),
-    close("Drain", "It takes no new machines, and its own move to other nodes. Undrain brings them back."),
+    node.cordoned ? [open("Uncordon"), open("Undrain")] : close("Cordon", "The node will accept no new VMs."),
+    close("Drain", "The node will accept no new VMs, and its VMs will migrate to other nodes. Undrain migrates them back."),
   ];
 }
 
@@ -24,13 +24,13 @@ const fate = (vm) => h("li", {}, `${vm.name} ${FATES[vm.fate]}`, vm.why && `: ${
 
 function removal(node) {
   const meaning =
-    "Only for a host that is gone for good. Its VMs with fail-over restart on other nodes, and it loses its vote. " +
+    "Use this only for a permanently lost host. The node loses its vote, and its VMs with fail-over restart on other nodes. " +
     "VMs whose disks are only on that host are lost.";
   async function remove() {
     const { fates } = await call("DELETE", path`/cluster/nodes/${node.node_id}`);
     location.hash = "/quorum";
-    // Lost VMs leave every list, so only this answer names them.
-    if (fates.length) inform(`${node.name} is removed`, h("ul", {}, fates.map(fate)));
+    // Lost VMs disappear from all lists, so only this response names them.
+    if (fates.length) inform(`${node.name} was removed`, h("ul", {}, fates.map(fate)));
   }
   return action("Remove", () => confirm(`Remove ${node.name}`, "Remove", meaning, remove));
 }
@@ -41,7 +41,7 @@ export default (id) => ({
   title: "Node",
   async load() {
     const node = (await get("/cluster/nodes")).nodes.find((one) => one.node_id === id);
-    if (!node) throw new Error(`There is no node ${id}`);
+    if (!node) throw new Error(`Node ${id} not found`);
     this.title = node.name;
     if (node.status !== "up") return [node, { pools: [] }];
     return Promise.all([node, getOptional(`${on(id)}/pools`), loadUsage(`${on(id)}/node`)]);
@@ -54,23 +54,23 @@ export default (id) => ({
         "Node",
         facts({
           Address: node.address,
-          Release: node.version,
+          Version: node.version,
           Network: node.mode,
           Labels: Object.entries(node.labels ?? {}).map((pair) => pair.join("=")).join(", "),
-          "Seen by": node.seen_by.join(", "),
-          "Not seen by": node.not_seen_by.join(", "),
-          Id: id,
+          "Reachable from": node.seen_by.join(", "),
+          "Unreachable from": node.not_seen_by.join(", "),
+          ID: id,
         }),
       ),
       card(
         "Capacity",
         facts({
-          "vCPUs allocated": vcpuShare(node),
-          "Memory allocated": memoryShare(node),
+          "Allocated vCPUs": vcpuShare(node),
+          "Allocated memory": memoryShare(node),
           ...Object.fromEntries(pools.map(space)),
         }),
       ),
     ),
-    usage && usageGraphs("Load", usage, { host: node }),
+    usage && usageGraphs("Resource usage", usage, { host: node }),
   ],
 });

@@ -15,10 +15,10 @@ const COLUMNS = [
   { title: "Node", cell: (node) => link(node.name, "overview", node.node_id) },
   { title: "State", wraps: true, cell: (node) => [stateOf(node), note(node.why || node.reason)] },
   { title: "Running", cell: ({ vms }) => (vms ? `${vms.running} of ${count(vms.all, "VM")}` : "–") },
-  { title: "vCPUs allocated", minor: true, cell: vcpuShare },
-  { title: "Memory allocated", minor: true, cell: memoryShare },
+  { title: "Allocated vCPUs", minor: true, cell: vcpuShare },
+  { title: "Allocated memory", minor: true, cell: memoryShare },
   { title: "Network", minor: true, value: (node) => node.mode },
-  { title: "Release", minor: true, value: (node) => node.version },
+  { title: "Version", minor: true, value: (node) => node.version },
 ];
 
 function tiles(nodes) {
@@ -32,10 +32,10 @@ function tiles(nodes) {
     "div",
     { class: "tiles", key: "tiles" },
     tile("Nodes up", up.length, count(nodes.length, "node")),
-    tile("Machines running", sum((node) => node.vms?.running), count(sum((node) => node.vms?.all, nodes), "VM")),
-    tile("vCPUs allocated", total("cpus_committed"), `${total("cpus_limit")} allowed`, hosts("cpus", (n) => count(n, "CPU"))),
+    tile("Running VMs", sum((node) => node.vms?.running), count(sum((node) => node.vms?.all, nodes), "VM")),
+    tile("Allocated vCPUs", total("cpus_committed"), `${total("cpus_limit")} allowed`, hosts("cpus", (n) => count(n, "CPU"))),
     tile(
-      "Memory allocated",
+      "Allocated memory",
       bytes(total("memory_committed_bytes")),
       `${bytes(total("memory_limit_bytes"))} allowed`,
       hosts("memory_bytes", bytes),
@@ -59,11 +59,11 @@ export default () => ({
     return { nodes, alerts, node, degraded, usage };
   },
   render: ({ nodes, alerts, node, degraded, usage }) => [
-    heading(["Overview", note("of all nodes")], action("Create machine", () => prepare(create), "primary")),
+    heading(["Overview", note("of all nodes")], action("Create VM", () => prepare(create), "primary")),
     firing(alerts),
     degraded.map(({ name, why }) => warning(link(name, "components"), ` is degraded on ${node.name}: ${why}`)),
     tiles(nodes),
-    table(COLUMNS, byName(nodes), "No node is known."),
-    usageGraphs(`Load of ${node.name}`, usage, { host: node, tools: nodeChooser(nodes, node) }),
+    table(COLUMNS, byName(nodes), "No nodes."),
+    usageGraphs(`Resource usage of ${node.name}`, usage, { host: node, tools: nodeChooser(nodes, node) }),
   ],
 });

@@ -1,4 +1,4 @@
-// The storage pools of one node, and the replicas that it holds in them.
+// A node's storage pools and the replicas stored in them.
 
 import { call, get, path, post } from "../parts/api.js";
 import { poolShare } from "../parts/capacity.js";
@@ -19,7 +19,7 @@ function checkPool(node, pool) {
   ];
   ask(title, "Check", fields, async (wanted) => {
     const { findings } = await post(`${node.prefix}/pools/check`, { pool: pool.name, ...wanted });
-    inform(title, findings.length ? h("ul", {}, findings.map(finding)) : h("p", {}, "Files and records agree."));
+    inform(title, findings.length ? h("ul", {}, findings.map(finding)) : h("p", {}, "No inconsistencies found."));
   });
 }
 
@@ -27,7 +27,7 @@ const accept = (node, pool) =>
   confirm(
     `Accept ${pool.name} on ${node.name}`,
     "Accept",
-    `${pool.path} becomes the pool as it is now. VMs whose files it lacks do not start. If a disk is missing, mount it instead.`,
+    `The current contents of ${pool.path} become the pool. VMs with missing files will not start. If a disk is missing, mount it instead.`,
     () => post(node.prefix + path`/pools/${pool.name}/accept`),
   );
 
@@ -35,7 +35,7 @@ const poolColumns = (node) => [
   { title: "Pool", cell: (pool) => [pool.name, note(pool.shared ? "Shared" : "Not shared")] },
   // An older release reports no state, and cannot accept a pool.
   { title: "State", cell: (pool) => badge(pool.state ?? (pool.why ? "absent" : "available")) },
-  { title: "Space of its file system", cell: poolShare },
+  { title: "File system usage", cell: poolShare },
   { title: "Path", long: true, cell: (pool) => [pool.path, note(pool.why)] },
   listColumn("Nodes", (pool) => (pool.nodes ?? []).toSorted(ORDER.compare)),
   {
@@ -53,12 +53,12 @@ function replicaColumns(node) {
     ask(`Clone the replica of ${replica.name}`, "Clone", nameField(`${replica.name}-2`), (wanted) =>
       post(`${of(replica)}/clone`, wanted),
     );
-  const loss = "Until it is copied again, the VM cannot fail over from it. If its node is lost, this is the only copy.";
+  const loss = "The VM cannot fail over from a replica until it is replicated again. If the VM's node is lost, this is the only copy.";
   const remove = (replica) => confirm(`Delete the replica of ${replica.name}`, "Delete", loss, () => call("DELETE", of(replica)));
   return [
     { title: "VM", value: (replica) => replica.name },
-    { title: "From node", value: (replica) => replica.source },
-    { title: "As of", cell: (replica) => moment(replica.copied_at) },
+    { title: "Source node", value: (replica) => replica.source },
+    { title: "Last replicated", cell: (replica) => moment(replica.copied_at) },
     { title: "Size", minor: true, cell: (replica) => bytes(replica.used_bytes) },
     { end: true, cell: (replica) => [action("Clone", () => clone(replica)), action("Delete", () => remove(replica))] },
   ];
@@ -72,7 +72,7 @@ export default () =>
       content: [
         table(poolColumns(node), byName(pools), "No pools."),
         h("h2", {}, `Replicas on ${node.name}`),
-        table(replicaColumns(node), byName(replicas), "It holds no replica of another node's VM."),
+        table(replicaColumns(node), byName(replicas), "No replicas on this node."),
       ],
     }),
   });

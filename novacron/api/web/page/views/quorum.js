@@ -1,4 +1,4 @@
-// The voters of the cluster, what the loss of each node would mean, and the VMs that wait for a lost one.
+// The cluster's voters, the impact of losing each node, and the VMs of lost nodes.
 
 import { getOptional, user } from "../parts/api.js";
 import { h } from "../parts/dom.js";
@@ -17,20 +17,20 @@ function roleOf(member) {
 const MEMBERS = [
   { title: "Node", value: (member) => member.name },
   { title: "Role", value: roleOf },
-  { title: "State", long: true, cell: (member) => (member.role ? badge(member.state) : member.cannot_vote || "Could vote") },
+  { title: "State", long: true, cell: (member) => (member.role ? badge(member.state) : member.cannot_vote || "Eligible to vote") },
 ];
 
 function restarts({ vms }) {
-  if (!vms.length) return "It has no VM with fail-over";
+  if (!vms.length) return "None";
   const summary = `${vms.filter((vm) => vm.restarts_on).length} of ${count(vms.length, "VM")} would restart`;
-  // Those that would wait matter most.
+  // List the VMs that would not restart first.
   const sorted = byName(vms).sort((a, b) => Boolean(a.restarts_on) - Boolean(b.restarts_on));
   return [summary, sorted.map((vm) => note([vmLink(vm), " · ", fate(vm)]))];
 }
 
 const LOSSES = [
-  { title: "Without", cell: (node) => link(node.name, "overview", node.node_id) },
-  { title: "Quorum", cell: (node) => badge(node.keeps_quorum ? "quorum kept" : "quorum lost") },
+  { title: "Failed node", cell: (node) => link(node.name, "overview", node.node_id) },
+  { title: "Quorum", cell: (node) => badge(node.keeps_quorum ? "quorum retained" : "quorum lost") },
   { title: "VMs with fail-over", long: true, cell: restarts },
   { title: "Other VMs", cell: (node) => `${count(node.vms_without_failover, "VM")} would wait` },
 ];
@@ -38,7 +38,7 @@ const LOSSES = [
 const WAITING = [
   { title: "VM", cell: vmLink },
   { title: "Node", value: (vm) => vm.node },
-  { title: "Why it waits", long: true, value: (vm) => vm.why },
+  { title: "Reason", long: true, value: (vm) => vm.why },
   { end: true, cell: recoverButton },
 ];
 
@@ -53,27 +53,27 @@ function quorum(state) {
   const serving = voters.filter((one) => one.state === "serves").length;
   const needed = Math.floor(voters.length / 2) + 1;
   return [
-    state.authority?.warning && warning(`The CA key: ${state.authority.warning}`),
+    state.authority?.warning && warning(`CA key: ${state.authority.warning}`),
     grid(
       card(
-        "Shared state",
+        "Cluster state",
         facts({
           Voters: voters.length > 0 && `${serving} of ${count(voters.length, "voter")} serving; a quorum needs ${needed}`,
           Leader: state.leader ?? "None",
           Mode: [state.mode, note(state.why)],
           "If a node is lost": state.loss,
-          Next: state.next,
-          "CA key on": state.authority?.holders.toSorted().join(", "),
+          "Next step": state.next,
+          "CA key holders": state.authority?.holders.toSorted().join(", "),
         }),
       ),
-      table(MEMBERS, byName([...state.voters, ...state.others]), "No node votes."),
+      table(MEMBERS, byName([...state.voters, ...state.others]), "No voters."),
     ),
   ];
 }
 
 function verdict({ error, voters }) {
   if (error) return badge("unknown");
-  // The only voter of an embedded state counts as its leader even while it is down.
+  // The sole voter of an embedded store is reported as the leader even while it is down.
   const led = voters.some((one) => one.leads && !["down", "does not answer"].includes(one.state));
   return voters.length > 0 && badge(led ? "has quorum" : "no quorum");
 }
@@ -88,7 +88,7 @@ export default () => ({
     const waiting = all.filter((vm) => vm.stranded);
     const replicated = all.filter((vm) => vm.replica);
     return [
-      heading(["Quorum", note(`as ${user.node} sees it`), verdict(state)]),
+      heading(["Quorum", note(`as seen from ${user.node}`), verdict(state)]),
       state.error ? problem(state.error) : quorum(state),
       error && problem(error),
       waiting.length > 0 && section("VMs of lost nodes", table(WAITING, waiting)),

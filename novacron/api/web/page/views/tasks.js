@@ -1,4 +1,4 @@
-// What all nodes are doing, and did last.
+// Active and recent tasks of all nodes.
 
 import { get, user } from "../parts/api.js";
 import { clusterHeading, missingNodes } from "../parts/cluster.js";
@@ -11,12 +11,12 @@ const took = (task) => task.finished_at && task.finished_at - task.created_at;
 
 const COLUMNS = [
   { title: "Task", value: (task) => task.kind },
-  { title: "Of", value: (task) => task.subject },
+  { title: "Subject", value: (task) => task.subject },
   { title: "State", value: (task) => task.state, cell: (task) => badge(task.state) },
   { title: "Progress", long: true, cell: progress },
   { title: "Node", minor: true, value: (task) => task.node },
-  { title: "Asked for", minor: true, value: (task) => task.created_at, cell: (task) => moment(task.created_at) },
-  { title: "Took", minor: true, value: took, cell: (task) => duration(took(task)) },
+  { title: "Created", minor: true, value: (task) => task.created_at, cell: (task) => moment(task.created_at) },
+  { title: "Duration", minor: true, value: took, cell: (task) => duration(took(task)) },
   { end: true, cell: (task) => isActive(task) && action("Cancel", () => cancel(task)) },
 ];
 

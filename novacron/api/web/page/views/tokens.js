@@ -1,4 +1,4 @@
-// The tokens of this node and of the cluster. No node forwards calls about its own tokens.
+// Node-local and cluster tokens. Requests for node-local tokens are never forwarded.
 
 import { call, get, path, post, user } from "../parts/api.js";
 import { h, update } from "../parts/dom.js";
@@ -9,15 +9,15 @@ import { action, badge, button, heading, note, row, warning } from "../parts/wid
 
 const DAY_SECONDS = 86400;
 const ROLES = [
-  ["viewer", "viewer: reads"],
-  ["operator", "operator: runs VMs and nodes"],
+  ["viewer", "viewer: read-only"],
+  ["operator", "operator: manages VMs and nodes"],
   ["admin", "admin: also manages tokens and reads the audit log"],
 ];
 const LIFETIMES = [[DAY_SECONDS, "1 day"], [30 * DAY_SECONDS, "30 days"], [365 * DAY_SECONDS, "1 year"], ["", "Never"]];
 
 const when = (time) => moment(Date.parse(time) / 1000);
 
-/** The secret is in this dialog alone, and gone with it. */
+/** Show a new token's secret, which is discarded when the dialog closes. */
 function showSecret(name, secret) {
   const label = field("Secret", "secret", { tag: "textarea", readonly: true, rows: 3 }, secret);
   const status = h("small", { role: "status" });
@@ -27,16 +27,16 @@ function showSecret(name, secret) {
       await navigator.clipboard.writeText(secret);
       update(status, "Copied");
     } catch {
-      // Browsers give the clipboard only to pages on TLS or localhost.
-      update(status, "Press Ctrl+C to copy it");
+      // The clipboard API requires TLS or localhost.
+      update(status, "Press Ctrl+C to copy");
     }
   }
-  inform(`Token ${name}`, [warning("Copy the secret now. It is not shown again."), label, row(button("Copy", copy), status)]);
+  inform(`Token ${name}`, [warning("Copy the secret now. It will not be shown again."), label, row(button("Copy", copy), status)]);
 }
 
 function create() {
   const fields = [
-    field("Name", "name", { required: true, hint: "What it is for. The audit log shows it" }),
+    field("Name", "name", { required: true, hint: "The token's purpose, shown in the audit log" }),
     select("Role", "role", ROLES),
     select("Valid on", "scope", [["cluster", "All nodes"], ["node", `Only ${user.node}`]]),
     select("Expires after", "ttl", LIFETIMES, 30 * DAY_SECONDS, { parse: Number }),
@@ -46,7 +46,7 @@ function create() {
 
 function revoke(token) {
   const own = token.id === user.name ? " You are logged in with it, and will be logged out." : "";
-  confirm(`Revoke ${token.name}`, "Revoke", `Whoever uses this token is refused from now on.${own}`, () =>
+  confirm(`Revoke ${token.name}`, "Revoke", `Requests with this token will be rejected.${own}`, () =>
     call("DELETE", path`/tokens/${token.id}`),
   );
 }
@@ -56,9 +56,9 @@ const COLUMNS = [
     title: "Name",
     long: true,
     value: (token) => token.name,
-    cell: (token) => [token.name, note(token.id === user.name && "Your login")],
+    cell: (token) => [token.name, note(token.id === user.name && "Current session")],
   },
-  { title: "Id", minor: true, value: (token) => token.id },
+  { title: "ID", minor: true, value: (token) => token.id },
   {
     title: "Role",
     value: (token) => token.role,
@@ -77,9 +77,9 @@ export default () => {
     load: () => get("/tokens"),
     render: ({ tokens, cluster_unavailable }) => [
       heading(["Tokens", note(`of the cluster and of ${user.node}`)], action("Create token", create, "primary")),
-      cluster_unavailable && warning(`The tokens of the cluster are missing: ${cluster_unavailable}`),
+      cluster_unavailable && warning(`Cannot load cluster tokens: ${cluster_unavailable}`),
       listing.render(tokens, "No tokens."),
-      note("A token that is valid on one other node alone is listed on that node's page."),
+      note("Tokens local to another node are listed on that node's web page."),
     ],
   };
 };
