@@ -1,8 +1,8 @@
-"""Turn an installation from the wheel into one of the package; postinst runs this once.
+"""Convert a manual wheel installation to the Debian package; postinst runs this once.
 
-The package has been unpacked over /opt/novacron. What pip put there besides would shadow its
-libraries, and units in /etc/systemd/system would shadow its units. Both are moved to a backup
-directory; settings that the operator added to a unit become a drop-in.
+The package is unpacked over /opt/novacron. Leftover pip files would shadow its libraries, and units
+in /etc/systemd/system its units. Both are moved to a backup directory; the operator's changes to a
+unit become a drop-in.
 """
 
 import shutil
@@ -18,7 +18,7 @@ RELEASED_LINES = Path(__file__).with_name("released-unit-lines")
 
 
 def local_settings(unit: str, shipped: set[str]) -> str:
-    """A drop-in with the settings of *unit* that no release shipped; empty if there are none."""
+    """Return a drop-in with the settings of *unit* that no release shipped, or ""."""
     sections: dict[str, list[str]] = {}
     section = ""
     for line in map(str.strip, unit.replace("\\\n", " ").splitlines()):
@@ -32,7 +32,7 @@ def local_settings(unit: str, shipped: set[str]) -> str:
 
 
 def local_units() -> list[Path]:
-    """Copies of the package's units. A symbolic link is a mask or an alias, and stays."""
+    """Return local copies of the package's units, except symlinks (masks and aliases)."""
     units = (LOCAL_UNITS / unit.name for unit in sorted(PACKAGED_UNITS.glob("novacron*.*")))
     return [unit for unit in units if unit.is_file() and not unit.is_symlink()]
 
@@ -49,7 +49,7 @@ def keep_local_settings(unit: Path) -> None:
 
 
 def leftovers(directory: Path, packaged: set[Path]) -> list[Path]:
-    """The topmost files and directories below *directory* that the package does not own."""
+    """Return the topmost paths under *directory* that the package does not own."""
     found = []
     for path in directory.iterdir():
         if path not in packaged:
@@ -82,7 +82,7 @@ def main() -> None:
         target = backup / path.relative_to("/")
         target.parent.mkdir(parents=True, exist_ok=True)
         shutil.move(path, target)
-    print(f"The package replaces a manual installation, whose files are now in {backup}.")
+    print(f"The package replaced a manual installation, whose files are now in {backup}.")
 
 
 if __name__ == "__main__":

@@ -1,7 +1,7 @@
-"""Writes novacron.proto from the table of operations, and compiles it for the node.
+"""Generate novacron.proto from the API operations, and compile its descriptors.
 
-The file itself remembers the numbers: a field keeps its own, a new one gets the next, and the number
-of one that went or changed its type is reserved.
+Field numbers are read from the existing file: a field keeps its number, a new one gets the next,
+and the number of a removed or retyped field is reserved.
 """
 
 from __future__ import annotations
@@ -30,10 +30,10 @@ from novacron.security.access.policy import RULES
 PROTO = Path(__file__).resolve().parents[2] / "novacron/api/grpc/novacron.proto"
 
 HEAD = f"""\
-// The interface of a NovaCron node. `make docs` writes this file and keeps its field numbers.
+// The gRPC API of a NovaCron node. `make docs` writes this file and keeps its field numbers.
 //
-// Metadata: "authorization: Bearer TOKEN"; "novacron-node: NODE" has another node answer.
-// A field of a request that is not set has its default; one of an answer that is null is not set.
+// Metadata: "authorization: Bearer TOKEN"; "novacron-node: NODE" forwards the call to another node.
+// Unset request fields take their defaults. Null response fields are unset.
 
 syntax = "proto3";
 
@@ -53,30 +53,32 @@ SCALARS = {
 }
 STRUCT, VALUE = "google.protobuf.Struct", "google.protobuf.Value"
 DATA = {"type": "bytes", "description": "Up to 1 MiB."}
-END = {"type": "boolean", "description": "Set it in the last message: the file is whole."}
+END = {"type": "boolean", "description": "Set in the last message to mark the file as complete."}
 CHUNK = {
-    "description": "A part of a stream.",
+    "description": "A chunk of a stream.",
     "properties": {
         "data": DATA,
-        "sha256": {"type": "string", "description": "Of all data; in an export's last message."},
+        "sha256": {
+            "type": "string",
+            "description": "Checksum of all data, in an export's last message.",
+        },
     },
     "required": ["data", "sha256"],
 }
 ABOUT = {
-    "EventWatch": "What changes, as it does. The first message comes at once. To resume, give the last"
-    " `next` as `after`.",
-    "TaskWatch": "A task as it is now and after each change, until it has ended.",
-    "ImageUpload": "An image of the client's.",
-    "VmExport": "A VM as an archive, to keep or to import elsewhere.",
+    "EventWatch": "Stream events as they occur. The first message is sent immediately. To resume, pass the last `next` as `after`.",
+    "TaskWatch": "Stream a task's current state and every change until the task ends.",
+    "ImageUpload": "Upload an image from the client.",
+    "VmExport": "Export a VM as an archive, for backup or import elsewhere.",
 }
-"""Where what the handler says of itself is not true of the method."""
+"""Descriptions for methods that their handler's docstring does not fit."""
 OPENING = " The first message has the parameters, the others `data`."
 
 Schema = dict[str, Any]
 
 
 class Messages:
-    """The messages of the file, numbered as in the text *before*."""
+    """The messages of the .proto file, with field numbers from its previous text *before*."""
 
     def __init__(self, before: str) -> None:
         self._before = dict(re.findall(r"^message (\w+) \{$(.*?)^\}", before, re.M | re.S))
@@ -84,7 +86,7 @@ class Messages:
         self.texts: dict[str, list[str]] = {}
 
     def add(self, name: str, schema: Schema, asked: bool) -> None:
-        """The message of a record, and those of the records in it. *asked*: it is a request."""
+        """Add the messages for a record and its nested records."""
         known = schema.get("$defs", {})
         for inner, record in known.items():
             if "properties" in record:
@@ -95,7 +97,10 @@ class Messages:
     def _add(self, name: str, record: Schema, known: Schema, asked: bool) -> None:
         properties = dict(record.get("properties", {}))
         if record.get("additionalProperties") and not asked:
-            properties[OTHERS] = {"type": "object", "description": "Whatever else REST has here."}
+            properties[OTHERS] = {
+                "type": "object",
+                "description": "Any additional fields of the REST response.",
+            }
         fields, wrappers = {}, []
         for field, schema in properties.items():
             kind = _type(schema, known, asked)
@@ -145,7 +150,7 @@ def _is_collection(kind: str) -> bool:
 
 
 def _type(schema: Schema, known: Schema, asked: bool) -> str:
-    """Whatever Protocol Buffers have no type for is a value of JSON."""
+    """Return the protobuf type for a JSON schema, falling back to google.protobuf.Value."""
     if "anyOf" in schema:
         kinds = {_type(one, known, asked) for one in _choices(schema)}
         return kinds.pop() if len(kinds) == 1 else VALUE
@@ -166,7 +171,7 @@ def _type(schema: Schema, known: Schema, asked: bool) -> str:
 
 def _about(schema: Schema, required: bool, asked: bool) -> str:
     words = [schema.get("description", "")]
-    # Strings, not enums: a newer node may know more of them than the one that passes its answer on.
+    # Strings, not enums: a newer node may return values unknown to the forwarding node.
     if values := [str(value) for one in _choices(schema) for value in one.get("enum", ())]:
         words.append(f"One of: {', '.join(values)}.")
     if required:
@@ -219,7 +224,7 @@ def rendered(before: str) -> str:
 
 
 def compiled(proto: Path) -> bytes:
-    """The descriptors of *proto*, of health and of reflection."""
+    """Compile *proto* into a descriptor set that includes health and reflection."""
     with tempfile.NamedTemporaryFile() as made:
         paths = [f"-I{proto.parent}", f"-I{files('grpc_tools') / '_proto'}"]
         if protoc.main(["protoc", *paths, f"-o{made.name}", proto.name]):
@@ -229,7 +234,7 @@ def compiled(proto: Path) -> bytes:
         descriptor_pb2.FileDescriptorProto.FromString(module.DESCRIPTOR.serialized_pb)
         for module in (struct_pb2, health_pb2, reflection_pb2)
     ]
-    # Version 1 of reflection is its alpha under another name; clients ask for either.
+    # Reflection v1 is v1alpha renamed; clients request either.
     text = text_format.MessageToString(standard[-1]).replace("v1alpha", "v1")
     first = text_format.Parse(text, descriptor_pb2.FileDescriptorProto())
     first.ClearField("options")
