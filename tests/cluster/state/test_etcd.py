@@ -46,6 +46,20 @@ async def test_a_watch_from_before_a_compaction_says_so(etcd: EtcdCluster) -> No
             assert change.value == b"4"
 
 
+async def test_a_membership_change_without_a_response_times_out(monkeypatch) -> None:
+    monkeypatch.setattr("novacron.cluster.state.etcd.member.MEMBERSHIP_TIMEOUT_SECONDS", 0.1)
+    with EtcdCluster(1) as etcd:
+        etcd.members[0].pause()
+        member = Member(Address(etcd.members[0].client))
+        for change in (member.promote, member.remove):
+            with pytest.raises(StateUnknownError):
+                await change(1)
+        with pytest.raises(StateUnknownError):
+            await member.add_learner("http://127.0.0.1:1")
+        with pytest.raises(StateUnknownError):
+            await member.update(1, "http://127.0.0.1:1")
+
+
 async def test_a_full_etcd_says_so_and_is_given_room() -> None:
     with EtcdCluster(1, "--quota-backend-bytes=1000000") as etcd:
         async with etcd_store(etcd) as store:

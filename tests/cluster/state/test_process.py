@@ -17,6 +17,8 @@ import trio
 import trio.lowlevel
 from cryptography import x509
 
+from novacron.cluster.state.errors import StateError
+from novacron.cluster.state.etcd.member import Member
 from novacron.cluster.state.status import describe
 from novacron.cluster.state.voters import addresses, exec_child, upkeep
 from novacron.cluster.state.voters.exit_reason import describe_exit
@@ -99,20 +101,26 @@ async def move_all(nodes: list[StateNode]) -> None:
     leader = await until(lambda: next((n for n in nodes if n.service.growth.leads), None))
     for node in sorted(nodes, key=lambda node: node is leader):
         seating = node.service.voter.seating
-        assert seating is not None
         # This host too, but no certificate is for it. etcd uses no proxy for 127.0.0.0/8.
-        await leader.service.voter.member.update(
-            seating.id, seating.url.replace("127.0.0.1", "0.0.0.0")
-        )
-    for node in nodes:
+        url = seating.url.replace("127.0.0.1", "0.0.0.0")
+        await set_peer_url(leader.service.voter.member, seating.id, url)
+    urls = [node.service.voter.seating.url for node in nodes]
+    # The ports rotate too. A starting etcd replays its log, and would reach its peers at their
+    # first addresses if those were still right.
+    for node, url in zip(nodes, [*urls[1:], urls[0]], strict=True):
         voter = node.service.voter
         await voter.stop()
-        assert voter.seating is not None
-        await voter.note(
-            voter.seating._replace(url=voter.seating.url.replace("127.0.0.1", "127.0.0.9"))
-        )
+        await voter.note(voter.seating._replace(url=url.replace("127.0.0.1", "127.0.0.9")))
     for node in nodes:
         node.restart_voter()
+
+
+async def set_peer_url(member: Member, id: int, url: str) -> None:
+    with trio.fail_after(120):
+        while url not in [row.peer_url for row in await member.seats()]:
+            # Raft drops a change that follows another closely.
+            with contextlib.suppress(StateError):
+                await member.update(id, url)
 
 
 async def test_the_status_says_why_etcd_cannot_start(tmp_path: Path) -> None:

@@ -6,6 +6,8 @@ import json
 from collections.abc import Awaitable, Callable
 from typing import Final
 
+import trio
+
 from novacron.cluster.state.errors import StateAwayError, StateCompactedError, StateUnknownError
 from novacron.cluster.state.etcd.answers import STALE_LOGIN, failure
 from novacron.cluster.state.etcd.connection import (
@@ -18,6 +20,7 @@ from novacron.cluster.state.etcd.connection import (
 )
 from novacron.record import Record
 
+MEMBERSHIP_TIMEOUT_SECONDS: Final = 10.0
 _OK: Final = 200
 
 
@@ -118,24 +121,29 @@ class Member:
 
         A new voter would count before it is running, and so stall a single-member cluster.
         """
-        answer = await self.ask("cluster/member/add", {"peerURLs": [peer_url], "isLearner": True})
+        answer = await self._change_membership("add", {"peerURLs": [peer_url], "isLearner": True})
         return int(answer["member"]["ID"])
 
     async def promote(self, id: int) -> None:
         """Promote a learner to voter; raise VoterRefusedError if it has not caught up."""
-        await self.ask("cluster/member/promote", {"ID": str(id)})
+        await self._change_membership("promote", {"ID": str(id)})
 
     async def update(self, id: int, peer_url: str) -> None:
-        await self.ask("cluster/member/update", {"ID": str(id), "peerURLs": [peer_url]})
+        await self._change_membership("update", {"ID": str(id), "peerURLs": [peer_url]})
 
     async def remove(self, id: int) -> None:
-        await self.ask("cluster/member/remove", {"ID": str(id)})
+        await self._change_membership("remove", {"ID": str(id)})
 
-    async def hand_over(self, id: int) -> None:
-        """Make member *id* the leader; must be called on the current leader."""
-        await self.ask("maintenance/transfer-leadership", {"targetID": str(id)})
+    async def _change_membership(self, action: str, body: JsonObject) -> JsonObject:
+        """Request a membership change; raise StateUnknownError if etcd does not respond.
 
-    # --- Maintenance-------------------------------------------------------------------------------
+        etcd sets no deadline itself, and Raft silently drops a change that follows another closely.
+        """
+        with trio.move_on_after(MEMBERSHIP_TIMEOUT_SECONDS):
+            return await self.ask(f"cluster/member/{action}", body)
+        raise StateUnknownError(self.name, why=f"etcd member {action} timed out")
+
+    # --- Maintenance ------------------------------------------------------------------------------
 
     async def alarms(self) -> list[Alarm]:
         answer = await self.ask("maintenance/alarm", {"action": "GET"})

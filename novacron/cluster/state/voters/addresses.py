@@ -169,8 +169,7 @@ class Addresses:
             id, url = next(iter(moved.items()))
             free = {id: _SCHEME + join_address(split_address(_address(url))[0], 1)}
         for id, url in free.items():
-            with trio.fail_after(ANSWER_SECONDS):
-                await self._voter.member.update(id, url)
+            await self._voter.member.update(id, url)
             logger.info("updated the peer URL of etcd member %x to %s", id, url)
 
 
