@@ -5,26 +5,26 @@
 
 import { connection, get, getOptional, isTemporary, openSocket, sleep, user } from "./parts/api.js";
 import { h, refresh, update } from "./parts/dom.js";
-import { moment } from "./parts/format.js";
+import { dateTime } from "./parts/format.js";
 import { navigation, SECTIONS } from "./parts/navigation.js";
-import { empty, heading, problem } from "./parts/widgets.js";
+import { empty, errorBanner, heading } from "./parts/widgets.js";
 
 // Views also poll, because not every change emits an event.
-const EVERY = 4000;
-const SHORTEST_PAUSE = 400;
+const POLL_INTERVAL_MS = 4000;
+const MIN_POLL_INTERVAL_MS = 400;
 const RETRY_MS = 2000;
-const CLOSED_FOR_TOKEN = 1008;
+const CLOSE_CODE_UNAUTHORIZED = 1008;
 
 const main = document.querySelector("main");
-const next = (name) => new Promise((resolve) => addEventListener(name, resolve, { once: true }));
+const nextEvent = (name) => new Promise((resolve) => addEventListener(name, resolve, { once: true }));
 let current = null;
 
 function showFailure(title, error) {
-  update(main, [heading(title), problem(error, isTemporary(error) ? "Retrying…" : "Reload the page.")]);
+  update(main, [heading(title), errorBanner(error, isTemporary(error) ? "Retrying…" : "Reload the page.")]);
 }
 
 /** Return the result of `read`, retrying for as long as the node is unavailable. */
-async function patiently(read, failed) {
+async function retryWhileUnavailable(read, failed) {
   for (; ; await sleep(RETRY_MS)) {
     try {
       return await read();
@@ -35,52 +35,52 @@ async function patiently(read, failed) {
   }
 }
 
-function draw() {
+function renderView() {
   const { view, loaded, loadedAt, error } = current;
   update(main, [
     !loaded && heading(view.title),
-    error && problem(error, `Retrying…${loaded ? ` Showing data from ${moment(loadedAt)}.` : ""}`),
+    error && errorBanner(error, `Retrying…${loaded ? ` Showing data from ${dateTime(loadedAt)}.` : ""}`),
     loaded && h("div", { key: "view", class: "view" }, view.render(loaded)),
   ]);
 }
 
-const forbidden = ({ title, role }) => ({
+const forbiddenView = ({ title, role }) => ({
   title,
   load: async () => true,
   render: () => [heading(title), empty(`This view requires a token with the ${role} role.`)],
 });
 
-async function viewOf(section, rest) {
+async function importView(section, rest) {
   const { detail, role = user.role } = SECTIONS[section];
-  if (role !== user.role) return forbidden(SECTIONS[section]);
+  if (role !== user.role) return forbiddenView(SECTIONS[section]);
   return (await import(`./views/${(rest[0] && detail) || section}.js`)).default(...rest.map(decodeURIComponent));
 }
 
 /** Handle a failed import. Browsers never retry one, so reload the page after a node outage. */
-async function recover(shown, title, cause) {
-  let wasAway = false;
+async function recoverFromImportError(shown, title, cause) {
+  let wasUnavailable = false;
   const show = (error) => shown === current && showFailure(title, error);
   const failed = (error) => {
-    wasAway = true;
+    wasUnavailable = true;
     show(error);
   };
-  await patiently(() => shown === current && get("/session"), failed).catch(() => {});
-  if (wasAway && shown === current) location.reload();
+  await retryWhileUnavailable(() => shown === current && get("/session"), failed).catch(() => {});
+  if (wasUnavailable && shown === current) location.reload();
   else show(cause);
 }
 
-async function open() {
+async function showCurrentView() {
   const [name, ...rest] = location.hash.slice(2).split("/");
   const section = Object.hasOwn(SECTIONS, name) ? name : "overview";
   const shown = (current = {});
   update(document.querySelector("nav"), navigation(section));
   try {
-    shown.view = await viewOf(section, rest);
+    shown.view = await importView(section, rest);
   } catch (error) {
-    return recover(shown, SECTIONS[section].title, error);
+    return recoverFromImportError(shown, SECTIONS[section].title, error);
   }
   for (let first = true; shown === current; first = false) {
-    const changed = next("refresh");
+    const changed = nextEvent("refresh");
     const began = performance.now();
     try {
       Object.assign(shown, { loaded: await shown.view.load(), loadedAt: Date.now() / 1000, error: null });
@@ -94,29 +94,29 @@ async function open() {
       scrollTo(0, 0);
     }
     document.title = `${shown.view.title} · NovaCron`;
-    draw();
+    renderView();
     // Poll a slow node less often, however many events arrive.
-    await sleep(Math.min(SHORTEST_PAUSE + performance.now() - began, EVERY));
-    const every = shown.error && isTemporary(shown.error) ? RETRY_MS : (shown.view.every ?? EVERY);
-    await Promise.race([changed, sleep(every - SHORTEST_PAUSE)]);
-    if (document.hidden) await next("visibilitychange");
+    await sleep(Math.min(MIN_POLL_INTERVAL_MS + performance.now() - began, POLL_INTERVAL_MS));
+    const every = shown.error && isTemporary(shown.error) ? RETRY_MS : (shown.view.every ?? POLL_INTERVAL_MS);
+    await Promise.race([changed, sleep(every - MIN_POLL_INTERVAL_MS)]);
+    if (document.hidden) await nextEvent("visibilitychange");
   }
 }
 
-function followEvents(pause = 1000) {
+function followEvents(delayMs = 1000) {
   const socket = openSocket("/events");
   socket.onopen = () => {
-    pause = 1000;
+    delayMs = 1000;
     connection.interrupted = false;
   };
   socket.onmessage = refresh;
   socket.onclose = async ({ code }) => {
-    connection.interrupted = code !== CLOSED_FOR_TOKEN;
+    connection.interrupted = code !== CLOSE_CODE_UNAUTHORIZED;
     refresh();
-    await sleep(pause);
+    await sleep(delayMs);
     // Also waits for a new login: opening the stream without one logs a denial in the audit log.
     await get("/version").catch(() => {});
-    followEvents(Math.min(2 * pause, 60000));
+    followEvents(Math.min(2 * delayMs, 60000));
   };
 }
 
@@ -126,23 +126,23 @@ function focusSearch(event) {
   main.querySelector("[type=search]")?.focus();
 }
 
-const read = (work) => patiently(work, (error) => showFailure("NovaCron", error));
+const readWithRetry = (work) => retryWhileUnavailable(work, (error) => showFailure("NovaCron", error));
 // The token behind an open session may have been revoked.
 const whoami = () => get("/whoami").catch((error) => (error.status === 401 ? null : Promise.reject(error)));
 
 try {
-  let known = (await read(() => get("/session"))).open && (await read(whoami));
-  while (!known) {
+  let identity = (await readWithRetry(() => get("/session"))).open && (await readWithRetry(whoami));
+  while (!identity) {
     await (await import("./views/login.js")).logIn(main);
-    known = await read(whoami);
+    identity = await readWithRetry(whoami);
   }
-  const { nodes } = await read(() => getOptional("/nodes"));
-  Object.assign(user, known, { node: nodes?.[0].name ?? "this node" });
+  const { nodes } = await readWithRetry(() => getOptional("/nodes"));
+  Object.assign(user, identity, { node: nodes?.[0].name ?? "this node" });
   document.body.dataset.role = user.role;
-  addEventListener("hashchange", open);
-  addEventListener("redraw", () => current.loaded && draw());
+  addEventListener("hashchange", showCurrentView);
+  addEventListener("redraw", () => current.loaded && renderView());
   addEventListener("keydown", focusSearch);
-  open();
+  showCurrentView();
   followEvents();
 } catch (error) {
   showFailure("NovaCron", error);

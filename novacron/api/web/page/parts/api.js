@@ -2,7 +2,7 @@
 
 // Relative to the page: a reverse proxy may serve the node below any path.
 const PREFIX = new URL("api/v1", document.baseURI).href;
-const UNAVAILABLE = [502, 503, 504];
+const UNAVAILABLE_STATUSES = [502, 503, 504];
 
 /** The logged-in user from /whoami, plus `node`, the name of the node that serves the page. */
 export const user = {};
@@ -16,13 +16,13 @@ export const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 export const path = (parts, ...values) => String.raw(parts, ...values.map(encodeURIComponent));
 
 /** Return the path prefix that forwards a request to `node`; empty for the local node. */
-export const on = (node) => (node ? path`/nodes/${node}` : "");
+export const nodePrefix = (node) => (node ? path`/nodes/${node}` : "");
 
 /** Return whether a retry may succeed: the node, or the peer it forwards to, may be restarting. */
-export const isTemporary = (error) => error.unreachable || UNAVAILABLE.includes(error.status);
+export const isTemporary = (error) => error.unreachable || UNAVAILABLE_STATUSES.includes(error.status);
 
 /** Build the error for a request without a response. `status` is the gateway's, if any. */
-function unreachable(method, status) {
+function unreachableError(method, status) {
   connection.interrupted = true;
   return Object.assign(new Error(`The node is not responding${status ? `: the gateway returned status ${status}` : ""}`), {
     unreachable: true,
@@ -33,20 +33,20 @@ function unreachable(method, status) {
   });
 }
 
-function answered(method, status, content) {
+function checkResponse(method, status, content) {
   if (status < 400 && content) return content;
   // Errors from the node itself have an `instance` field.
-  if (UNAVAILABLE.includes(status) && !content?.instance) throw unreachable(method, status);
+  if (UNAVAILABLE_STATUSES.includes(status) && !content?.instance) throw unreachableError(method, status);
   throw Object.assign(new Error(content?.detail ?? `Unexpected response with status ${status}`), content);
 }
 
 /** Reload the page, discarding all displayed data. Never resolves. */
-export const startOver = () => new Promise(() => location.reload());
+export const reloadPage = () => new Promise(() => location.reload());
 
 /** Wait until the user has logged in again. Views and open dialogs survive a node restart. */
 function renewLogin() {
   // Without an interruption, the login has expired or its token was revoked.
-  if (!connection.interrupted) return startOver();
+  if (!connection.interrupted) return reloadPage();
   connection.login ??= import("../views/login.js")
     .then(({ logInAgain }) => logInAgain())
     .finally(() => (connection.login = null));
@@ -54,54 +54,54 @@ function renewLogin() {
 }
 
 /** Send a request, retrying only on 401 and 429. Throws an Error with the problem's fields. */
-export async function call(method, where, body, headers = {}) {
-  const loggedIn = user.role && where !== "/session" && !(connection.login && where === "/whoami");
+export async function call(method, route, body, headers = {}) {
+  const loggedIn = user.role && route !== "/session" && !(connection.login && route === "/whoami");
   if (loggedIn) await connection.login;
-  const lost = () => Promise.reject(unreachable(method));
-  const answer = await fetch(PREFIX + where, {
+  const lost = () => Promise.reject(unreachableError(method));
+  const response = await fetch(PREFIX + route, {
     method,
     headers: { "content-type": "application/json", ...headers },
     body: body && JSON.stringify(body),
     signal: AbortSignal.timeout(60000),
   }).catch(lost);
-  const seconds = answer.status === 429 && Number(answer.headers.get("retry-after"));
-  if (loggedIn && (seconds || answer.status === 401)) {
+  const seconds = response.status === 429 && Number(response.headers.get("retry-after"));
+  if (loggedIn && (seconds || response.status === 401)) {
     await (seconds ? sleep(1000 * seconds) : renewLogin());
-    return call(method, where, body, headers);
+    return call(method, route, body, headers);
   }
-  const content = await answer.json().catch((error) => (error instanceof SyntaxError ? null : lost()));
-  return answered(method, answer.status, content);
+  const content = await response.json().catch((error) => (error instanceof SyntaxError ? null : lost()));
+  return checkResponse(method, response.status, content);
 }
 
-export const get = (where) => call("GET", where);
-export const post = (where, body) => call("POST", where, body);
+export const get = (route) => call("GET", route);
+export const post = (route, body) => call("POST", route, body);
 
 /** Fetch optional data: a failure yields `{error}`, unless the node itself is unreachable. */
-export const getOptional = (where) => get(where).catch((error) => (error.unreachable ? Promise.reject(error) : { error }));
+export const getOptional = (route) => get(route).catch((error) => (error.unreachable ? Promise.reject(error) : { error }));
 
 /** Upload a file of any size. Uses XMLHttpRequest because fetch reports no upload progress. */
-export async function upload(where, file, onprogress, signal) {
+export async function upload(route, file, onprogress, signal) {
   const request = new XMLHttpRequest();
   await new Promise((resolve, reject) => {
-    request.open("PUT", PREFIX + where);
+    request.open("PUT", PREFIX + route);
     request.responseType = "json";
     request.upload.onprogress = onprogress;
     request.onload = resolve;
-    request.onerror = () => reject(unreachable("PUT"));
+    request.onerror = () => reject(unreachableError("PUT"));
     request.onabort = () => reject(new Error("The upload was cancelled"));
     signal.onabort = () => request.abort();
     request.send(file);
   });
-  return answered("PUT", request.status, request.response);
+  return checkResponse("PUT", request.status, request.response);
 }
 
 /** Have the browser save the response to a file, without buffering it in the page. */
-export function download(where, name) {
-  Object.assign(document.createElement("a"), { href: PREFIX + where, download: name }).click();
+export function download(route, name) {
+  Object.assign(document.createElement("a"), { href: PREFIX + route, download: name }).click();
 }
 
-export function openSocket(where) {
-  const socket = new WebSocket(PREFIX.replace("http", "ws") + where);
+export function openSocket(route) {
+  const socket = new WebSocket(PREFIX.replace("http", "ws") + route);
   socket.binaryType = "arraybuffer";
   return socket;
 }

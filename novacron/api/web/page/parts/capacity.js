@@ -1,18 +1,18 @@
 // Resources allocated to a node's running VMs, against its limits, which include overcommit.
 
 import { bytes, count } from "./format.js";
-import { badge, note, share } from "./widgets.js";
+import { badge, note, usageBar } from "./widgets.js";
 
-export const stateOf = (node) => badge(node.status === "up" && node.cordoned ? "cordoned" : node.status);
+export const nodeStateBadge = (node) => badge(node.status === "up" && node.cordoned ? "cordoned" : node.status);
 
-export const vcpuShare = (node) => [
-  share(node.cpus_committed, node.cpus_limit, "allowed"),
+export const vcpuUsageBar = (node) => [
+  usageBar(node.cpus_committed, node.cpus_limit, "allowed"),
   note(node.cpus > 0 && `The host has ${count(node.cpus, "CPU")}`),
 ];
 
-export const memoryShare = (node) => [
-  share(node.memory_committed_bytes, node.memory_limit_bytes, "allowed", bytes),
+export const memoryUsageBar = (node) => [
+  usageBar(node.memory_committed_bytes, node.memory_limit_bytes, "allowed", bytes),
   note(node.memory_bytes > 0 && `The host has ${bytes(node.memory_bytes)}`),
 ];
 
-export const poolShare = (pool) => share(pool.size_bytes - pool.free_bytes, pool.size_bytes, "used", bytes);
+export const poolUsageBar = (pool) => usageBar(pool.size_bytes - pool.free_bytes, pool.size_bytes, "used", bytes);

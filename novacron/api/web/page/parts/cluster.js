@@ -1,54 +1,54 @@
 // Helpers for views that merge rows from all nodes, or show one selected node.
 
-import { getOptional, on, user } from "./api.js";
+import { getOptional, nodePrefix, user } from "./api.js";
 import { refresh } from "./dom.js";
-import { byName } from "./format.js";
-import { choice, heading, note, problem, warning } from "./widgets.js";
+import { sortByName } from "./format.js";
+import { dropdown, errorBanner, heading, note, warning } from "./widgets.js";
 
 export const NODE_COLUMN = { title: "Node", value: (row) => row.node };
 
 /** Return select options for the nodes listed by /nodes. */
-export const nodeChoices = (nodes) => byName(nodes).map((node) => [node.node_id, node.name || node.node_id]);
+export const nodeChoices = (nodes) => sortByName(nodes).map((node) => [node.node_id, node.name || node.node_id]);
 
 /** Render a node filter. `choose` receives a node ID, or "" for all nodes. */
-export const nodeFilter = (nodes, chosen, choose) => choice("Node", [["", "All nodes"], ...nodeChoices(nodes)], chosen, choose);
+export const nodeFilter = (nodes, chosen, choose) => dropdown("Node", [["", "All nodes"], ...nodeChoices(nodes)], chosen, choose);
 
-export const ofNode = (rows, chosen) => rows.filter((row) => !chosen || row.node_id === chosen);
+export const filterByNode = (rows, chosen) => rows.filter((row) => !chosen || row.node_id === chosen);
 
 /** Render a warning for each node whose rows are missing from the response. */
-export const missingNodes = (missing, rows) =>
+export const missingNodeWarnings = (missing, rows) =>
   missing.map(({ name, why }) => warning(`Cannot load ${rows} from ${name}: ${why}`));
 
 export const clusterHeading = (title, ...tools) => heading([title, note("on all nodes")], tools);
 
 /** The selected node persists across views. */
-let chosenId;
+let selectedNodeId;
 
 /** Return the selected node with its request `prefix`. `nodes[0]` is the local node. */
-export function chosenNode(nodes) {
-  const node = nodes.find((one) => one.node_id === chosenId) ?? nodes[0];
-  return { ...node, prefix: node === nodes[0] ? "" : on(node.node_id) };
+export function selectedNode(nodes) {
+  const node = nodes.find((one) => one.node_id === selectedNodeId) ?? nodes[0];
+  return { ...node, prefix: node === nodes[0] ? "" : nodePrefix(node.node_id) };
 }
 
-export function nodeChooser(nodes, node) {
+export function nodeSelector(nodes, node) {
   function choose(id) {
-    chosenId = id;
+    selectedNodeId = id;
     refresh();
   }
-  return nodes.length > 1 && choice("Node", nodeChoices(nodes), node.node_id, choose);
+  return nodes.length > 1 && dropdown("Node", nodeChoices(nodes), node.node_id, choose);
 }
 
 /**
  * Build a view of the selected node. `load(node)` fetches its data; `render(loaded, node)` returns
  * `{badge, tools, content}`. If loading fails, the user can still select another node.
  */
-export const perNode = ({ title, every, load, render }) => ({
+export const perNodeView = ({ title, every, load, render }) => ({
   title,
   every,
   async load() {
     // A node whose network has failed cannot list the nodes, and must still show its components.
     const { nodes = [{ name: user.node }] } = await getOptional("/nodes");
-    const node = chosenNode(nodes);
+    const node = selectedNode(nodes);
     try {
       return { nodes, node, loaded: await load(node) };
     } catch (error) {
@@ -57,7 +57,7 @@ export const perNode = ({ title, every, load, render }) => ({
     }
   },
   render({ nodes, node, loaded, error }) {
-    const { badge, tools, content } = error ? { content: problem(error) } : render(loaded, node);
-    return [heading([title, note(`on ${node.name}`), badge], nodeChooser(nodes, node), tools), content];
+    const { badge, tools, content } = error ? { content: errorBanner(error) } : render(loaded, node);
+    return [heading([title, note(`on ${node.name}`), badge], nodeSelector(nodes, node), tools), content];
   },
 });

@@ -2,9 +2,9 @@
 
 import { openSocket, path } from "./api.js";
 import { h, update } from "./dom.js";
-import { badge, button, note, problem, row } from "./widgets.js";
+import { badge, button, errorBanner, note, row } from "./widgets.js";
 
-const MISSING = {
+const MISSING_LIBRARIES_ERROR = {
   message: "Consoles are unavailable: this node was built without xterm and noVNC",
   remedy: "Install npm and rebuild NovaCron, or use `novacron vm console`",
 };
@@ -26,7 +26,7 @@ class Console extends HTMLElement {
     try {
       await this.load();
     } catch {
-      return this.replaceChildren(problem(MISSING));
+      return this.replaceChildren(errorBanner(MISSING_LIBRARIES_ERROR));
     }
     this.connect();
   }
@@ -37,16 +37,16 @@ class Console extends HTMLElement {
   }
 
   /** Open the stream, and reconnect with back-off when a migration or restart closes it. */
-  connect(pause = 1000) {
+  connect(delayMs = 1000) {
     if (!this.isConnected) return;
     this.socket = openSocket(path`/vms/${this.getAttribute("vm")}/${this.stream}`);
     this.socket.addEventListener("open", () => {
-      pause = 1000;
+      delayMs = 1000;
       update(this.status, badge("connected"));
     });
     this.socket.addEventListener("close", ({ reason }) => {
       update(this.status, [badge("reconnecting"), note(reason)]);
-      setTimeout(() => this.connect(Math.min(2 * pause, 15000)), pause);
+      setTimeout(() => this.connect(Math.min(2 * delayMs, 15000)), delayMs);
     });
     this.attach(this.socket);
   }
@@ -56,7 +56,7 @@ class Console extends HTMLElement {
  * Replace document.createElement while a terminal is open. The Content Security Policy blocks
  * xterm's style elements and attributes, but allows the same styles through the CSSOM.
  */
-function createStyledByScript(tag) {
+function createCspSafeElement(tag) {
   const element = Document.prototype.createElement.call(document, tag === "style" ? "template" : tag);
   if (tag === "style") {
     const sheet = new CSSStyleSheet();
@@ -83,7 +83,7 @@ class SerialConsole extends Console {
   }
 
   open() {
-    document.createElement = createStyledByScript;
+    document.createElement = createCspSafeElement;
     const terminal = new this.xterm.Terminal({
       fontFamily: "ui-monospace, Menlo, Consolas, monospace",
       fontSize: 14,

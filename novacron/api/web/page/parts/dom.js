@@ -3,8 +3,8 @@
 const SVG = new Set(["svg", "path"]);
 const HANDLERS = ["onclick", "oninput", "onchange", "onsubmit", "onpointermove", "onpointerleave"];
 
-const present = (value) => value != null && value !== false;
-const flat = (children) => [children].flat(Infinity).filter((one) => present(one) && one !== "");
+const isPresent = (value) => value != null && value !== false;
+const flattenChildren = (children) => [children].flat(Infinity).filter((one) => isPresent(one) && one !== "");
 
 /** Create an element. `key` identifies it among its siblings across renders. */
 export function h(tag, attributes, ...children) {
@@ -13,13 +13,13 @@ export function h(tag, attributes, ...children) {
     : document.createElement(tag);
   for (const [name, value] of Object.entries(attributes)) {
     if (name === "key" || HANDLERS.includes(name)) element[name] = value;
-    else if (present(value)) set(element, name, value === true ? "" : value);
+    else if (isPresent(value)) applyAttribute(element, name, value === true ? "" : value);
   }
-  element.append(...flat(children));
+  element.append(...flattenChildren(children));
   return element;
 }
 
-function set(element, name, value) {
+function applyAttribute(element, name, value) {
   // The Content Security Policy allows styles through the CSSOM, but not as attributes.
   if (name === "style") element.style.cssText = value;
   else element.setAttribute(name, value);
@@ -28,10 +28,10 @@ function set(element, name, value) {
 /** Patch `parent` to contain `children`, preserving focus, selection and input. */
 export function update(parent, children) {
   const spare = [...parent.childNodes];
-  const wanted = flat(children).map((child) => {
+  const wanted = flattenChildren(children).map((child) => {
     const fresh = child instanceof Node ? child : new Text(child);
     const at = spare.findIndex((old) => old.key === fresh.key && old.nodeName === fresh.nodeName);
-    return at < 0 ? fresh : adjust(spare.splice(at, 1)[0], fresh);
+    return at < 0 ? fresh : patchNode(spare.splice(at, 1)[0], fresh);
   });
   for (const old of spare) old.remove();
   wanted.forEach((node, at) => {
@@ -39,7 +39,7 @@ export function update(parent, children) {
   });
 }
 
-function adjust(old, fresh) {
+function patchNode(old, fresh) {
   if (old instanceof Text) {
     if (old.data !== fresh.data) old.data = fresh.data;
     return old;
@@ -48,7 +48,7 @@ function adjust(old, fresh) {
     if (!fresh.hasAttribute(name)) old.removeAttribute(name);
   }
   for (const { name, value } of fresh.attributes) {
-    if (old.getAttribute(name) !== value) set(old, name, value);
+    if (old.getAttribute(name) !== value) applyAttribute(old, name, value);
   }
   for (const name of HANDLERS) old[name] = fresh[name];
   if (old.type === "checkbox") old.checked = fresh.checked;

@@ -2,26 +2,26 @@
 
 import { download, get, path, sleep } from "./api.js";
 import { h } from "./dom.js";
-import { ask } from "./forms.js";
+import { openForm } from "./forms.js";
 import { isActive } from "./notices.js";
 
 const POLL_INTERVAL_MS = 500;
 const MAX_POLLS_WITHOUT_TASK = 60;
 
-async function exportTasks(vm) {
+async function listExportTasks(vm) {
   const { tasks, elsewhere } = await get("/cluster/tasks");
   const kinds = ["vm.export.prepare", "vm.export"];
   return [...tasks, ...elsewhere].filter((task) => task.subject === vm.name && kinds.includes(task.kind));
 }
 
 /** Start the download, and return the export task or the failed preparation task. */
-async function begin(vm, signal) {
-  const earlier = new Set((await exportTasks(vm)).map((task) => task.id));
+async function startExport(vm, signal) {
+  const earlier = new Set((await listExportTasks(vm)).map((task) => task.id));
   download(path`/vms/${vm.id}/export`, `${vm.name}.tar`);
   for (let idle = 0; idle < MAX_POLLS_WITHOUT_TASK; ) {
     await sleep(POLL_INTERVAL_MS);
     if (signal.aborted) return {};
-    const tasks = (await exportTasks(vm)).filter((task) => !earlier.has(task.id));
+    const tasks = (await listExportTasks(vm)).filter((task) => !earlier.has(task.id));
     const task = tasks.find((one) => one.kind === "vm.export" || ["failed", "cancelled"].includes(one.state));
     if (task) return { task };
     if (!tasks.some(isActive)) idle++;
@@ -34,5 +34,5 @@ async function begin(vm, signal) {
 export function exportVm(vm) {
   const text = `Your browser saves the disks and settings as ${vm.name}.tar. The VM can keep running. `;
   const fields = h("p", {}, text, h("code", {}, "novacron vm import"), " creates a VM from that file.");
-  ask(`Export ${vm.name}`, "Download", fields, (_, signal) => begin(vm, signal));
+  openForm(`Export ${vm.name}`, "Download", fields, (_, signal) => startExport(vm, signal));
 }

@@ -1,38 +1,38 @@
 // Formatting and parsing of sizes, rates, times and CSV.
 
 const UNITS = ["B", "KiB", "MiB", "GiB", "TiB", "PiB"];
-const short = (value) => Number(value.toFixed(value < 100 ? 1 : 0));
-const known = (format) => (value) => (value == null ? "–" : format(value));
+const roundForDisplay = (value) => Number(value.toFixed(value < 100 ? 1 : 0));
+const withPlaceholder = (format) => (value) => (value == null ? "–" : format(value));
 const DAY = new Intl.DateTimeFormat([], { dateStyle: "medium" });
-const MOMENT = new Intl.DateTimeFormat([], { dateStyle: "medium", timeStyle: "medium" });
+const DATE_TIME = new Intl.DateTimeFormat([], { dateStyle: "medium", timeStyle: "medium" });
 
-export const bytes = known((value) => {
+export const bytes = withPlaceholder((value) => {
   const power = Math.min(Math.floor(Math.log2(Math.max(value, 1)) / 10), UNITS.length - 1);
-  return `${short(value / 1024 ** power)} ${UNITS[power]}`;
+  return `${roundForDisplay(value / 1024 ** power)} ${UNITS[power]}`;
 });
-export const rate = known((value) => `${bytes(value)}/s`);
-export const percent = known((value) => `${short(value)} %`);
-export const day = known((seconds) => DAY.format(1000 * seconds));
-export const moment = known((seconds) => MOMENT.format(1000 * seconds));
+export const rate = withPlaceholder((value) => `${bytes(value)}/s`);
+export const percent = withPlaceholder((value) => `${roundForDisplay(value)} %`);
+export const day = withPlaceholder((seconds) => DAY.format(1000 * seconds));
+export const dateTime = withPlaceholder((seconds) => DATE_TIME.format(1000 * seconds));
 
-export const duration = known((seconds) => {
-  if (seconds < 1) return `${short(1000 * seconds)} ms`;
-  if (seconds < 120) return `${short(seconds)} s`;
+export const duration = withPlaceholder((seconds) => {
+  if (seconds < 1) return `${roundForDisplay(1000 * seconds)} ms`;
+  if (seconds < 120) return `${roundForDisplay(seconds)} s`;
   if (seconds < 7200) return `${Math.round(seconds / 60)} min`;
-  return seconds < 172800 ? `${short(seconds / 3600)} h` : `${short(seconds / 86400)} days`;
+  return seconds < 172800 ? `${roundForDisplay(seconds / 3600)} h` : `${roundForDisplay(seconds / 86400)} days`;
 });
 
 export const count = (number, noun) => `${number} ${noun}${number === 1 ? "" : "s"}`;
 
 /** Natural sort order: node-2 before node-10. */
 export const ORDER = new Intl.Collator([], { numeric: true });
-export const byName = (things) => things.toSorted((a, b) => ORDER.compare(a.name, b.name));
+export const sortByName = (things) => things.toSorted((a, b) => ORDER.compare(a.name, b.name));
 
-const INTERVALS = { d: 86400, h: 3600, m: 60, s: 1 };
+const UNIT_SECONDS = { d: 86400, h: 3600, m: 60, s: 1 };
 
 /** Format an interval so that `parseInterval` returns the same value. */
 export function exactInterval(seconds) {
-  const [unit, length] = Object.entries(INTERVALS).find(([, one]) => seconds % one === 0);
+  const [unit, length] = Object.entries(UNIT_SECONDS).find(([, one]) => seconds % one === 0);
   return `${seconds / length}${unit}`;
 }
 
@@ -40,7 +40,7 @@ export function parseInterval(text) {
   if (/^(off|0)$/i.test(text)) return 0;
   const [, number, unit] = /^(\d+)\s*(s|sec|seconds?|m|min|minutes?|h|hours?|d|days?)$/i.exec(text) ?? [];
   if (!unit) throw new Error("enter a whole number and a unit, such as 30s, 5m or 1h, or off");
-  return number * INTERVALS[unit[0].toLowerCase()];
+  return number * UNIT_SECONDS[unit[0].toLowerCase()];
 }
 
 /** Format a size so that `parseSize` returns the same value. */

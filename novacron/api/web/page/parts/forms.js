@@ -2,8 +2,8 @@
 
 import { h, update } from "./dom.js";
 import { parseSize } from "./format.js";
-import { attempt, follow } from "./notices.js";
-import { button, note, options, problem, row } from "./widgets.js";
+import { runRequest, trackTask } from "./notices.js";
+import { button, errorBanner, note, options, row } from "./widgets.js";
 
 /** Render a field. `parse` converts its text or throws. Empty text is omitted, or sent as
  * `blank`. */
@@ -14,8 +14,8 @@ export function field(label, name, { hint, parse, blank, tag = "input", ...more 
   return h("label", {}, h("span", {}, label), input, note(hint));
 }
 
-export const size = (label, name, more) => field(label, name, { parse: parseSize, ...more });
-export const check = (label, name, checked) => field(label, name, { type: "checkbox", checked });
+export const sizeField = (label, name, more) => field(label, name, { parse: parseSize, ...more });
+export const checkbox = (label, name, checked) => field(label, name, { type: "checkbox", checked });
 
 export const select = (label, name, choices, chosen, more) =>
   field(label, name, { tag: "select", ...more }, options(choices, chosen));
@@ -23,7 +23,7 @@ export const select = (label, name, choices, chosen, more) =>
 export const nameField = (value, required = true) =>
   field("Name", "name", { value, required, hint: "Letters, digits, hyphens and dots" });
 
-function read(form) {
+function readFormValues(form) {
   const values = {};
   for (const input of form.querySelectorAll("[name]")) {
     const text = input.value.trim();
@@ -40,7 +40,7 @@ function read(form) {
 }
 
 /** Mark the invalid fields, and return the error reworded with their labels. */
-function located(form, error) {
+function markInvalidFields(form, error) {
   if (!error.errors) return error;
   const faults = error.errors.map(({ where, message }) => {
     const input = form.elements.namedItem(where.split(/[.[]/)[1]);
@@ -56,27 +56,27 @@ function located(form, error) {
  * Open a form dialog that calls `submit(values, signal)`; closing the dialog aborts the signal. The
  * dialog stays open on failure. A resulting task is tracked in a notification.
  */
-export function ask(title, verb, fields, submit, look = "primary") {
+export function openForm(title, verb, fields, submit, className = "primary") {
   const closed = new AbortController();
-  const complaint = h("div", {});
-  const go = h("button", { class: look }, verb);
+  const errorBox = h("div", {});
+  const submitButton = h("button", { class: className }, verb);
 
   async function onsubmit(event) {
     event.preventDefault();
     for (const input of form.elements) input.removeAttribute("aria-invalid");
-    update(complaint, []);
-    go.disabled = true;
+    update(errorBox, []);
+    submitButton.disabled = true;
     try {
-      const answer = await submit(read(form), closed.signal);
+      const response = await submit(readFormValues(form), closed.signal);
       dialog.close();
-      follow(title, answer ?? {});
+      trackTask(title, response ?? {});
     } catch (error) {
-      update(complaint, problem(located(form, error)));
+      update(errorBox, errorBanner(markInvalidFields(form, error)));
     }
-    go.disabled = false;
+    submitButton.disabled = false;
   }
 
-  const footer = h("div", { class: "footer" }, complaint, row(button("Cancel", () => dialog.close()), go));
+  const footer = h("div", { class: "footer" }, errorBox, row(button("Cancel", () => dialog.close()), submitButton));
   const form = h("form", { onsubmit }, h("h2", {}, title), fields, footer);
   const dialog = openDialog(title, form);
   dialog.addEventListener("close", () => closed.abort());
@@ -91,21 +91,21 @@ function openDialog(title, form) {
 }
 
 /** Show a result until the user closes it. */
-export function inform(title, content) {
+export function showResult(title, content) {
   const footer = h("div", { class: "footer" }, row(button("Close", () => dialog.close(), { class: "primary" })));
   const dialog = openDialog(title, h("form", {}, h("h2", {}, title), content, footer));
 }
 
 /** Ask for confirmation of an irreversible action. */
 export const confirm = (title, verb, consequence, submit) =>
-  ask(title, verb, h("p", {}, consequence), submit, "danger");
+  openForm(title, verb, h("p", {}, consequence), submit, "danger");
 
 let preparing = false;
 
 /** Open a dialog that must load data first, ignoring further clicks until it has opened. */
-export async function prepare(open) {
+export async function openOnce(open) {
   if (preparing) return;
   preparing = true;
-  await attempt(open);
+  await runRequest(open);
   preparing = false;
 }

@@ -2,11 +2,11 @@
 
 import { getOptional } from "./api.js";
 import { h, refresh, update } from "./dom.js";
-import { bytes, count, moment, percent, rate } from "./format.js";
-import { card, choice, empty, grid, note, row } from "./widgets.js";
+import { bytes, count, dateTime, percent, rate } from "./format.js";
+import { card, dropdown, empty, grid, note, row } from "./widgets.js";
 
 /** Split the samples that have `name` into contiguous runs, so that no line spans a gap. */
-function runs(samples, name, step) {
+function splitAtGaps(samples, name, step) {
   const found = [];
   for (const sample of samples.filter((one) => one[name] != null)) {
     if (sample.at - found.at(-1)?.at(-1).at <= 2 * step) found.at(-1).push(sample);
@@ -24,23 +24,23 @@ export function graph({ samples, end, step_seconds: step }, lines, format, { ban
   // Stretch a short history over the whole width.
   const start = Math.min(samples[0].at, end - 10 * step);
   const highest = Math.max(...measured.flatMap((one) => [...names, ...band].map((name) => one[name])));
-  const least = format === percent ? 25 : 1024;
-  const top = least * 2 ** Math.max(0, Math.ceil(Math.log2(highest / least)));
+  const minScale = format === percent ? 25 : 1024;
+  const top = minScale * 2 ** Math.max(0, Math.ceil(Math.log2(highest / minScale)));
   const points = (run, name) =>
     run.map((one) => `${(100 * (one.at - start)) / (end - start)},${100 - (100 * one[name]) / top}`);
-  const shape = (look, name, outline) =>
-    h("path", { class: look, d: runs(samples, name, step).map((run) => `M${outline(run)}h0`).join("") });
+  const shape = (className, name, outline) =>
+    h("path", { class: className, d: splitAtGaps(samples, name, step).map((run) => `M${outline(run)}h0`).join("") });
 
   const legend = (sample) => [
     names.map((name, n) => h("span", { class: `badge line-${n}` }, `${lines[name]} ${format(sample[name])} ${whole}`)),
     sample[band[0]] != null &&
       h("span", { class: "badge band" }, `Predicted ${band.map((name) => format(sample[name])).join(" to ")}`),
-    note(moment(sample.at)),
+    note(dateTime(sample.at)),
   ];
-  const tell = (svg, sample) => update(svg.closest("figure").lastChild, legend(sample));
+  const updateLegend = (svg, sample) => update(svg.closest("figure").lastChild, legend(sample));
   function onpointermove({ currentTarget: svg, offsetX }) {
-    const off = (sample) => Math.abs(start + ((end - start) * offsetX) / svg.clientWidth - sample.at);
-    tell(svg, measured.reduce((best, one) => (off(one) < off(best) ? one : best)));
+    const distance = (sample) => Math.abs(start + ((end - start) * offsetX) / svg.clientWidth - sample.at);
+    updateLegend(svg, measured.reduce((best, one) => (distance(one) < distance(best) ? one : best)));
   }
 
   const clock = { hour: "2-digit", minute: "2-digit", hourCycle: "h23" };
@@ -59,7 +59,7 @@ export function graph({ samples, end, step_seconds: step }, lines, format, { ban
         role: "img",
         "aria-label": `Peak ${format(highest)}`,
         onpointermove,
-        onpointerleave: (event) => tell(event.currentTarget, measured.at(-1)),
+        onpointerleave: (event) => updateLegend(event.currentTarget, measured.at(-1)),
       },
       h("path", { class: "rule", d: "M0 0h100M0 50h100M0 100h100" }),
       band[0] && shape("band", band[0], (run) => [points(run, band[0]), points(run, band[1]).reverse()]),
@@ -89,7 +89,7 @@ export function usageGraphs(title, usage, { host, vm, tools }) {
     span = chosen;
     refresh();
   }
-  const spans = choice("Time range", [["hour", "Last hour"], ["day", "Last day"]], span, choose);
+  const spans = dropdown("Time range", [["hour", "Last hour"], ["day", "Last day"]], span, choose);
   const head = row(h("h2", {}, title), tools, spans);
   if (usage.error) return [head, empty(`Graphs unavailable: ${usage.error.message}`)];
   // QEMU's overhead is included, so usage can exceed the VM's memory size.

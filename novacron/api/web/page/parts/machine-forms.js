@@ -1,15 +1,15 @@
 // Dialogs that create, edit, migrate, stop and restart a VM.
 
-import { call, get, on, path, post } from "./api.js";
+import { call, get, nodePrefix, path, post } from "./api.js";
 import { nodeChoices } from "./cluster.js";
 import { h, update } from "./dom.js";
 import { failoverFields } from "./failover.js";
-import { byName, bytes, duration, exactSize } from "./format.js";
-import { ask, check, field, nameField, select, size } from "./forms.js";
-import { attempt } from "./notices.js";
-import { action, facts, note, problem, warning } from "./widgets.js";
+import { bytes, duration, exactSize, sortByName } from "./format.js";
+import { checkbox, field, nameField, openForm, select, sizeField } from "./forms.js";
+import { runRequest } from "./notices.js";
+import { actionButton, errorBanner, facts, note, warning } from "./widgets.js";
 
-export const of = (vm) => path`/vms/${vm.id}`;
+export const vmPath = (vm) => path`/vms/${vm.id}`;
 const pair = (...fields) => h("div", { class: "pair" }, fields);
 
 function parsePorts(text) {
@@ -21,18 +21,18 @@ function parsePorts(text) {
   });
 }
 
-export const ports = (vm) =>
+export const formatPorts = (vm) =>
   vm.publish.map((one) => `${one.host_address}:${one.host_port}:${one.guest_port}/${one.protocol}`).join(", ");
 
-const resources = (vm) =>
+const resourceFields = (vm) =>
   pair(
     field("vCPUs", "cpus", { type: "number", min: 1, value: vm.cpus, parse: Number }),
-    size("Memory", "memory_bytes", { value: exactSize(vm.memory_bytes) }),
+    sizeField("Memory", "memory_bytes", { value: exactSize(vm.memory_bytes) }),
   );
 
-const behaviour = (vm) => [
+const behaviourFields = (vm) => [
   field("Published ports", "publish", {
-    value: ports(vm),
+    value: formatPorts(vm),
     parse: parsePorts,
     blank: [],
     hint: "Host port:guest port, for example 2222:22, 0.0.0.0:8080:80",
@@ -49,7 +49,7 @@ const behaviour = (vm) => [
 ];
 
 /** Open the dialog that creates a VM, with the image `chosen` preselected if given. */
-export async function create(chosen) {
+export async function createVm(chosen) {
   const [{ images }, { nodes }, { pools }] = await Promise.all(
     ["/cluster/images", "/cluster/nodes", "/pools"].map(get),
   );
@@ -65,9 +65,9 @@ export async function create(chosen) {
     !images.length && warning("No images are available. Add one under Images."),
     nameField(),
     pair(select("Image", "image", ofKind("disk"), first), select("ISO", "iso", ofKind("iso"), first)),
-    resources({ cpus: 1, memory_bytes: 1024 ** 3 }),
+    resourceFields({ cpus: 1, memory_bytes: 1024 ** 3 }),
     pair(
-      size("Disk size", "disk_bytes", { placeholder: "Same as the image", hint: "Required to install from an ISO" }),
+      sizeField("Disk size", "disk_bytes", { placeholder: "Same as the image", hint: "Required to install from an ISO" }),
       select("Node", "node", [["", "Automatic"], ...nodeChoices(open)]),
     ),
     field("SSH public keys", "ssh_keys", { tag: "textarea", parse: lines, hint: "One per line" }),
@@ -75,7 +75,7 @@ export async function create(chosen) {
       "details",
       {},
       h("summary", {}, "More options"),
-      behaviour({ publish: [] }),
+      behaviourFields({ publish: [] }),
       failoverFields({}),
       pair(
         select("Firmware", "firmware", [["bios", "BIOS"], ["uefi", "UEFI"]]),
@@ -86,25 +86,25 @@ export async function create(chosen) {
       pair(select("Kernel", "kernel", ofKind("boot")), select("Initrd", "initrd", ofKind("boot"))),
       field("Kernel command line", "append"),
     ),
-    check("Start after creation", "start", true),
+    checkbox("Start after creation", "start", true),
   ];
-  ask("Create VM", "Create", fields, async ({ node, ...wanted }) => {
+  openForm("Create VM", "Create", fields, async ({ node, ...wanted }) => {
     // Omit the default: a node of an older release may not know the setting.
     if (wanted.on_node_loss === "wait") delete wanted.on_node_loss;
-    const answer = await post(`${on(node)}/vms`, wanted);
+    const response = await post(`${nodePrefix(node)}/vms`, wanted);
     location.hash = "/machines";
-    return answer;
+    return response;
   });
 }
 
-export function edit(vm) {
-  const medium = vm.disks.some((disk) => disk.kind === "cdrom");
-  const fields = [nameField(vm.name), resources(vm), behaviour(vm), medium && check("Eject the ISO", "eject")];
-  ask(`Edit ${vm.name}`, "Save", fields, (wanted) => call("PATCH", of(vm), wanted));
+export function editVm(vm) {
+  const hasIso = vm.disks.some((disk) => disk.kind === "cdrom");
+  const fields = [nameField(vm.name), resourceFields(vm), behaviourFields(vm), hasIso && checkbox("Eject the ISO", "eject")];
+  openForm(`Edit ${vm.name}`, "Save", fields, (request) => call("PATCH", vmPath(vm), request));
 }
 
-function forecast(plan) {
-  if (!plan.fits) return plan.checks.filter((one) => !one.fits).map((one) => problem(one));
+function renderMigrationPlan(plan) {
+  if (!plan.fits) return plan.checks.filter((one) => !one.fits).map((one) => errorBanner(one));
   return facts({
     "Maximum transfer size": bytes(plan.memory_bytes + plan.disk_bytes + plan.snapshot_bytes + plan.image_bytes),
     "Estimated duration": plan.seconds == null ? "unknown" : duration(plan.seconds),
@@ -112,39 +112,39 @@ function forecast(plan) {
   });
 }
 
-export async function move(vm) {
+export async function migrateVm(vm) {
   const { nodes } = await get("/cluster/nodes");
   // A VM reports only its node's name. If several nodes share it, the dry run tells them apart.
-  const twins = nodes.filter((node) => node.name === vm.node).length > 1;
-  const others = byName(nodes).filter((node) => (twins || node.name !== vm.node) && node.status === "up");
+  const nameIsAmbiguous = nodes.filter((node) => node.name === vm.node).length > 1;
+  const others = sortByName(nodes).filter((node) => (nameIsAmbiguous || node.name !== vm.node) && node.status === "up");
   if (!others.length) throw new Error(`Cannot migrate ${vm.name}: no other node is up`);
   const free = (node) => bytes(node.memory_limit_bytes - node.memory_committed_bytes);
   const choices = others.map((node) => [node.node_id, `${node.name} (${node.address}), ${free(node)} of memory free`]);
-  const outlook = h("div", { role: "status" });
-  let asked;
+  const planBox = h("div", { role: "status" });
+  let latestPlan;
 
-  async function foresee(to) {
-    update(outlook, note("Checking the destination…"));
-    const own = (asked = post(`${of(vm)}/migrate/plan`, { to }).then(forecast, problem));
+  async function dryRun(to) {
+    update(planBox, note("Checking the destination…"));
+    const own = (latestPlan = post(`${vmPath(vm)}/migrate/plan`, { to }).then(renderMigrationPlan, errorBanner));
     const found = await own;
-    if (own === asked) update(outlook, found);
+    if (own === latestPlan) update(planBox, found);
   }
 
   const fields = [
-    select("Destination node", "to", choices, null, { onchange: (event) => foresee(event.target.value) }),
-    outlook,
-    vm.state !== "stopped" && check("Migrate offline (shuts down the VM)", "offline"),
+    select("Destination node", "to", choices, null, { onchange: (event) => dryRun(event.target.value) }),
+    planBox,
+    vm.state !== "stopped" && checkbox("Migrate offline (shuts down the VM)", "offline"),
   ];
-  ask(`Migrate ${vm.name}`, "Migrate", fields, (wanted) => asked.then(() => post(`${of(vm)}/migrate`, wanted)));
-  foresee(choices[0][0]);
+  openForm(`Migrate ${vm.name}`, "Migrate", fields, (request) => latestPlan.then(() => post(`${vmPath(vm)}/migrate`, request)));
+  dryRun(choices[0][0]);
 }
 
-export const force = () => check("Force: skip the guest shutdown and lose unsaved data", "force");
+export const forceCheckbox = () => checkbox("Force: skip the guest shutdown and lose unsaved data", "force");
 
 /** Render a Start, Stop, Restart, Pause or Resume button. */
-export function power(vm, verb, look) {
+export function powerButton(vm, verb, className) {
   const title = `${verb} ${vm.name}`;
-  const send = (body) => post(`${of(vm)}/${verb.toLowerCase()}`, body);
+  const send = (body) => post(`${vmPath(vm)}/${verb.toLowerCase()}`, body);
   const ends = verb === "Stop" || verb === "Restart";
-  return action(verb, () => (ends ? ask(title, verb, force(), send) : attempt(send, title)), look);
+  return actionButton(verb, () => (ends ? openForm(title, verb, forceCheckbox(), send) : runRequest(send, title)), className);
 }

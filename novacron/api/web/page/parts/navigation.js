@@ -2,8 +2,8 @@
 
 import { call, user } from "./api.js";
 import { h } from "./dom.js";
-import { attempt } from "./notices.js";
-import { button, choice, note } from "./widgets.js";
+import { runRequest } from "./notices.js";
+import { button, dropdown, note } from "./widgets.js";
 
 /** Sections, keyed by their module in views/. `detail` names the view of a single item. */
 export const SECTIONS = {
@@ -54,8 +54,8 @@ export function navigation(current) {
       "footer",
       {},
       note(`Logged in as ${user.role}\non ${user.node}`),
-      choice("Theme", THEMES, root.dataset.theme, useTheme),
-      button("Log out", () => attempt(logOut)),
+      dropdown("Theme", THEMES, root.dataset.theme, useTheme),
+      button("Log out", () => runRequest(logOut)),
     ),
   ];
 }

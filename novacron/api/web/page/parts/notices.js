@@ -3,24 +3,24 @@
 import { get, isTemporary, path, post, sleep } from "./api.js";
 import { h, refresh, update } from "./dom.js";
 import { bytes, duration, rate } from "./format.js";
-import { action, badge, button, failure, note, row, warning } from "./widgets.js";
+import { actionButton, badge, button, failure, note, row, warning } from "./widgets.js";
 
-const SUCCESS_STAYS = 5000;
+const SUCCESS_DISPLAY_MS = 5000;
 const RETRY_MS = 2000;
 const MAX_RETRIES = 300;
 
 export const isActive = (task) => task.state === "waiting" || task.state === "running";
-export const cancel = (task) => attempt(() => post(path`/tasks/${task.id}/cancel`));
+export const cancelTask = (task) => runRequest(() => post(path`/tasks/${task.id}/cancel`));
 
 /** Open a notification and return its update function. Failures and warnings stay until closed. */
-export function notice(title) {
+export function openNotification(title) {
   const element = h("div", { class: "card" });
   const close = () => element.remove();
   document.querySelector("#notices").append(element);
   return (state, ...content) => {
     const closer = button("×", close, { class: "plain", "aria-label": "Close" });
     update(element, [row(h("strong", {}, title), badge(state), closer), content]);
-    if ((state === "done" || state === "cancelled") && !element.querySelector(".banner")) setTimeout(close, SUCCESS_STAYS);
+    if ((state === "done" || state === "cancelled") && !element.querySelector(".banner")) setTimeout(close, SUCCESS_DISPLAY_MS);
   };
 }
 
@@ -44,14 +44,14 @@ export function progress(task) {
 }
 
 /**
- * Poll a task until it ends, even across a node restart, and return it. `see(task, error)` receives
+ * Poll a task until it ends, even across a node restart, and return it. `onUpdate(task, error)` receives
  * each state and any polling error. Avoids `wait`: browsers allow only six connections per host.
  */
-export async function ended(task, see) {
+export async function waitForTask(task, onUpdate) {
   let failed;
-  for (let pause = 100, retries = 0; isActive(task); pause = Math.min(1.5 * pause, 800)) {
-    see?.(task, failed);
-    await sleep(failed ? RETRY_MS : pause);
+  for (let delayMs = 100, retries = 0; isActive(task); delayMs = Math.min(1.5 * delayMs, 800)) {
+    onUpdate?.(task, failed);
+    await sleep(failed ? RETRY_MS : delayMs);
     try {
       [task, failed, retries] = [await get(path`/tasks/${task.id}`), null, 0];
     } catch (error) {
@@ -63,13 +63,13 @@ export async function ended(task, see) {
 }
 
 /** Show a response's task, if any, in a notification until the task ends. */
-export async function follow(title, { task }) {
+export async function trackTask(title, { task }) {
   refresh();
   if (!task) return;
-  const show = notice(title);
+  const show = openNotification(title);
   try {
-    const canceller = () => action("Cancel task", () => cancel(task));
-    const last = await ended(task, (now, error) =>
+    const canceller = () => actionButton("Cancel task", () => cancelTask(task));
+    const last = await waitForTask(task, (now, error) =>
       error ? show("unknown", error.message, note("Retrying…")) : show("working", progress(now), canceller()),
     );
     show(last.state, progress(last));
@@ -80,10 +80,10 @@ export async function follow(title, { task }) {
 }
 
 /** Send a request that needs no form, and show its outcome in a notification. */
-export async function attempt(work, title = "Request") {
+export async function runRequest(work, title = "Request") {
   try {
-    await follow(title, (await work()) ?? {});
+    await trackTask(title, (await work()) ?? {});
   } catch (error) {
-    notice(title)("failed", failure({ what: error.message, ...error }));
+    openNotification(title)("failed", failure({ what: error.message, ...error }));
   }
 }

@@ -7,12 +7,12 @@ import { h, redraw } from "./dom.js";
 import { csv, ORDER } from "./format.js";
 import { button, empty, list, note, row, search } from "./widgets.js";
 
-const PAGE = 50;
+const PAGE_ROWS = 50;
 const compare = (a, b) => (typeof a === "number" ? a - b : ORDER.compare(a ?? "", b ?? ""));
 
-const look = (column) => ["minor", "long", "wraps", "end", "tight"].filter((name) => column[name]).join(" ");
+const columnClasses = (column) => ["minor", "long", "wraps", "end", "tight"].filter((name) => column[name]).join(" ");
 const plainHead = (column) =>
-  h("th", { class: look(column) }, column.head?.() ?? column.title ?? h("span", { class: "unseen" }, "Actions"));
+  h("th", { class: columnClasses(column) }, column.head?.() ?? column.title ?? h("span", { class: "unseen" }, "Actions"));
 
 /** Define a minor column that lists the names returned by `of(item)`. */
 export const listColumn = (title, of) => ({
@@ -23,13 +23,13 @@ export const listColumn = (title, of) => ({
   cell: (item) => list(of(item)),
 });
 
-export function table(columns, items, none, head = plainHead) {
-  if (!items.length) return empty(none);
+export function table(columns, items, emptyText, head = plainHead) {
+  if (!items.length) return empty(emptyText);
   const line = (item) =>
     h(
       "tr",
       { key: item.id ?? item.seq ?? item.name },
-      columns.map((column) => h("td", { class: look(column) }, (column.cell ?? column.value)(item))),
+      columns.map((column) => h("td", { class: columnClasses(column) }, (column.cell ?? column.value)(item))),
     );
   const heads = h("thead", {}, h("tr", {}, columns.map(head)));
   const whole = h("table", {}, heads, h("tbody", {}, items.map(line)));
@@ -70,18 +70,18 @@ export class Listing {
     return by ? found.sort((a, b) => this.direction * compare(by(a), by(b))) : found;
   }
 
-  render(items, none, tools) {
+  render(items, emptyText, tools) {
     const found = this.found(items);
-    const last = Math.max(0, Math.ceil(found.length / PAGE) - 1);
+    const last = Math.max(0, Math.ceil(found.length / PAGE_ROWS) - 1);
     const page = Math.min(this.page, last);
-    const shown = found.slice(page * PAGE, (page + 1) * PAGE);
+    const shown = found.slice(page * PAGE_ROWS, (page + 1) * PAGE_ROWS);
     const find = (text) => this.#change({ words: text.toLowerCase().split(/\s+/) });
     return [
       row(search(find), tools, found.length > 0 && exportButton(this.name, this.columns, found)),
-      table(this.columns.filter((one) => !one.unlisted), shown, items.length ? "No matches." : none, this.#head),
+      table(this.columns.filter((one) => !one.unlisted), shown, items.length ? "No matches." : emptyText, this.#head),
       last > 0 &&
         row(
-          note(`${page * PAGE + 1}–${page * PAGE + shown.length} of ${found.length}`),
+          note(`${page * PAGE_ROWS + 1}–${page * PAGE_ROWS + shown.length} of ${found.length}`),
           button("Previous", () => this.#change({ page: page - 1 }), { disabled: page === 0 }),
           button("Next", () => this.#change({ page: page + 1 }), { disabled: page === last }),
         ),
@@ -93,7 +93,7 @@ export class Listing {
     const direction = column === this.sorted ? this.direction : 0;
     const sort = () => this.#change({ sorted: column, direction: -direction || 1 });
     const order = ["descending", null, "ascending"][direction + 1];
-    return h("th", { class: look(column), "aria-sort": order }, button(column.title, sort, { class: "plain" }));
+    return h("th", { class: columnClasses(column), "aria-sort": order }, button(column.title, sort, { class: "plain" }));
   };
 
   #change(changes) {

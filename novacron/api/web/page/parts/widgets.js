@@ -24,8 +24,8 @@ export const button = (text, onclick, attributes) =>
   h("button", { type: "button", key: text, onclick, ...attributes }, text);
 
 /** Render a button that changes state. It is hidden from the viewer role. */
-export const action = (text, onclick, look = "") =>
-  button(text, onclick, { class: `changes ${look}` });
+export const actionButton = (text, onclick, className = "") =>
+  button(text, onclick, { class: `changes ${className}` });
 
 /** Render a list that wraps between names, not at their hyphens. */
 export const list = (names) => names.map((name, n) => [n > 0 && ", ", h("span", { class: "name" }, name)]);
@@ -47,11 +47,11 @@ export function facts(values) {
 }
 
 /** Render a usage bar with a caption such as "1 of 16 allowed", where `what` is the last word. */
-export function share(used, limit, what, format = String) {
+export function usageBar(used, limit, what, format = String) {
   if (!limit) return "–";
   const text = `${format(used)} of ${format(limit)} ${what}`;
-  const look = used > 0.9 * limit && "warn";
-  return [text, h("progress", { value: used, max: limit, class: look, "aria-label": text })];
+  const className = used > 0.9 * limit && "warn";
+  return [text, h("progress", { value: used, max: limit, class: className, "aria-label": text })];
 }
 
 /** Render a failure reported by a task or component. */
@@ -61,14 +61,14 @@ export const failure = ({ what, why, remedy, key }) => [
   note(key && `Configuration key: ${key}`),
 ];
 
-export const problem = (error, more) =>
+export const errorBanner = (error, more) =>
   h("p", { class: "banner bad", role: "alert" }, failure({ what: error.message, ...error }), note(more));
 
 /** Render select options from `[value, text]` pairs. */
 export const options = (choices, chosen) =>
   choices.map(([value, text]) => h("option", { value, key: value, selected: value === chosen }, text));
 
-export const choice = (label, choices, chosen, choose) =>
+export const dropdown = (label, choices, chosen, choose) =>
   h(
     "select",
     { "aria-label": label, key: label, onchange: (event) => choose(event.target.value) },

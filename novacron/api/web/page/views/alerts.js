@@ -1,9 +1,9 @@
 // Alerts of all nodes.
 
 import { get } from "../parts/api.js";
-import { missingNodes, NODE_COLUMN, nodeFilter, ofNode } from "../parts/cluster.js";
+import { filterByNode, missingNodeWarnings, NODE_COLUMN, nodeFilter } from "../parts/cluster.js";
 import { redraw } from "../parts/dom.js";
-import { moment } from "../parts/format.js";
+import { dateTime } from "../parts/format.js";
 import { Listing } from "../parts/table.js";
 import { badge, heading, note, warning } from "../parts/widgets.js";
 
@@ -12,7 +12,7 @@ const COLUMNS = [
   NODE_COLUMN,
   { title: "State", value: (alert) => alert.state, cell: (alert) => badge(alert.state) },
   { title: "Severity", minor: true, value: (alert) => alert.severity, cell: (alert) => badge(alert.severity) },
-  { title: "Since", minor: true, value: (alert) => alert.since, cell: (alert) => moment(alert.since) },
+  { title: "Since", minor: true, value: (alert) => alert.since, cell: (alert) => dateTime(alert.since) },
   {
     title: "Summary",
     long: true,
@@ -34,13 +34,13 @@ export default () => {
     title: "Alerts",
     load: () => Promise.all([get("/cluster/alerts"), get("/nodes")]),
     render([{ alerts, receivers, problems, missing_nodes }, { nodes }]) {
-      const missing = ofNode(missing_nodes, chosen);
+      const missing = filterByNode(missing_nodes, chosen);
       return [
         heading("Alerts", nodeFilter(nodes, chosen, choose)),
-        missingNodes(missing, "alerts"),
-        ofNode(problems, chosen).map(({ node, problem }) => warning(`${node}: ${problem}`)),
-        ofNode(receivers, chosen).map(({ node, kind, error }) => error && warning(`${node}: ${kind}: ${error}`)),
-        listing.render(ofNode(alerts, chosen), missing.length ? "No alerts on the nodes that responded." : "No alerts."),
+        missingNodeWarnings(missing, "alerts"),
+        filterByNode(problems, chosen).map(({ node, problem }) => warning(`${node}: ${problem}`)),
+        filterByNode(receivers, chosen).map(({ node, kind, error }) => error && warning(`${node}: ${kind}: ${error}`)),
+        listing.render(filterByNode(alerts, chosen), missing.length ? "No alerts on the nodes that responded." : "No alerts."),
       ];
     },
   };

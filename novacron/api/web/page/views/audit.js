@@ -1,18 +1,18 @@
 // The audit log of all nodes. Searches run on the nodes, since a log may not fit in a browser.
 
 import { get, getOptional } from "../parts/api.js";
-import { missingNodes, NODE_COLUMN, nodeFilter } from "../parts/cluster.js";
+import { missingNodeWarnings, NODE_COLUMN, nodeFilter } from "../parts/cluster.js";
 import { h, refresh } from "../parts/dom.js";
-import { moment } from "../parts/format.js";
+import { dateTime } from "../parts/format.js";
 import { exportButton, table } from "../parts/table.js";
 import { badge, button, heading, note, row, search, warning } from "../parts/widgets.js";
 
 /** Names of VMs, nodes and tokens by ID; the log records only IDs. */
 let names;
-const named = (target) => target.split("/").map((part) => names.get(part) ?? part).join("/");
+const resolveNames = (target) => target.split("/").map((part) => names.get(part) ?? part).join("/");
 
 /** Return the token ID of an actor: token:ID, or token:ID@NODE for a forwarded request. */
-const tokenOf = (record) => /^token:([^@]+)/.exec(record.actor)?.[1];
+const actorTokenId = (record) => /^token:([^@]+)/.exec(record.actor)?.[1];
 
 async function loadNames() {
   const answers = await Promise.all(["/cluster/vms?fresh=false", "/nodes", "/tokens"].map(getOptional));
@@ -23,20 +23,20 @@ async function loadNames() {
 /** Collect token names from records, the only source for another node's local tokens. */
 function learnTokenNames(records) {
   for (const record of records) {
-    if (record.details.token_name) names.set(tokenOf(record), record.details.token_name);
+    if (record.details.token_name) names.set(actorTokenId(record), record.details.token_name);
   }
 }
 
-function actor(record) {
-  const id = tokenOf(record);
+function renderActor(record) {
+  const id = actorTokenId(record);
   const from = record.details.client || record.source;
-  const text = id && names.has(id) ? names.get(id) : record.actor.replace(/[^:@]+$/, named);
-  return [h("span", { title: record.actor }, text), note([record.details.user, from && `from ${named(from)}`].filter(Boolean).join(" "))];
+  const text = id && names.has(id) ? names.get(id) : record.actor.replace(/[^:@]+$/, resolveNames);
+  return [h("span", { title: record.actor }, text), note([record.details.user, from && `from ${resolveNames(from)}`].filter(Boolean).join(" "))];
 }
 
 const COLUMNS = [
   { title: "No.", minor: true, value: (record) => record.seq },
-  { title: "Time", value: (record) => record.time, cell: (record) => moment(Date.parse(record.time) / 1000) },
+  { title: "Time", value: (record) => record.time, cell: (record) => dateTime(Date.parse(record.time) / 1000) },
   NODE_COLUMN,
   { title: "Action", value: (record) => record.action, cell: (record) => [record.action, note(record.details.dry_run && "Dry run")] },
   { title: "Outcome", value: (record) => record.outcome, cell: (record) => badge(record.outcome) },
@@ -44,14 +44,14 @@ const COLUMNS = [
     title: "Target",
     long: true,
     value: (record) => record.target,
-    cell: (record) => [h("span", { title: record.target }, named(record.target)), note(record.details.why)],
+    cell: (record) => [h("span", { title: record.target }, resolveNames(record.target)), note(record.details.why)],
   },
-  { title: "Actor", long: true, value: (record) => record.actor, cell: actor },
+  { title: "Actor", long: true, value: (record) => record.actor, cell: renderActor },
 ];
 
 const EXPORTED = [
   ...COLUMNS,
-  { title: "Token", value: (record) => names.get(tokenOf(record)) },
+  { title: "Token", value: (record) => names.get(actorTokenId(record)) },
   { title: "From", value: (record) => record.source },
   { title: "Details", value: (record) => JSON.stringify(record.details) },
 ];
@@ -61,10 +61,10 @@ export default () => {
   let words = "";
   let chosen = "";
   /** The cursor of each page after the first. */
-  let trail = [];
+  let cursors = [];
 
-  function turn(pages, text = words, node = chosen) {
-    [trail, words, chosen] = [pages, text, node];
+  function goToPage(pages, text = words, node = chosen) {
+    [cursors, words, chosen] = [pages, text, node];
     refresh();
   }
 
@@ -73,21 +73,21 @@ export default () => {
     every: 15000,
     async load() {
       names = known ??= await loadNames();
-      const pages = trail;
+      const pages = cursors;
       const query = { search: words, limit: 50, ...(chosen && { node: chosen }), ...(pages.length && { cursor: pages.at(-1) }) };
       const [page, { nodes }] = await Promise.all([`/cluster/audit?${new URLSearchParams(query)}`, "/nodes"].map(get));
       learnTokenNames(page.records);
       return { pages, nodes, ...page };
     },
     render: ({ pages, nodes, records, cursor, more, damaged, missing_nodes }) => [
-      heading("Audit log", nodeFilter(nodes, chosen, (id) => turn([], words, id))),
-      missingNodes(missing_nodes, "audit records"),
+      heading("Audit log", nodeFilter(nodes, chosen, (id) => goToPage([], words, id))),
+      missingNodeWarnings(missing_nodes, "audit records"),
       damaged.map((name) => warning(`Corrupt audit records of ${name} were skipped. Run \`novacron audit verify\` on that node.`)),
-      row(search((text) => turn([], text)), exportButton("audit", EXPORTED, records)),
+      row(search((text) => goToPage([], text)), exportButton("audit", EXPORTED, records)),
       table(COLUMNS, records, more ? "No matches so far. Select Older to continue the search." : "No matches."),
       row(
-        button("Newer", () => turn(pages.slice(0, -1)), { disabled: !pages.length }),
-        button("Older", () => turn([...pages, cursor]), { disabled: !more }),
+        button("Newer", () => goToPage(pages.slice(0, -1)), { disabled: !pages.length }),
+        button("Older", () => goToPage([...pages, cursor]), { disabled: !more }),
       ),
     ],
   };

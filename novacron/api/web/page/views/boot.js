@@ -1,10 +1,10 @@
 // Waterfall chart of a node's boot.
 
 import { get, path } from "../parts/api.js";
-import { perNode } from "../parts/cluster.js";
+import { perNodeView } from "../parts/cluster.js";
 import { h } from "../parts/dom.js";
-import { duration, moment } from "../parts/format.js";
-import { badge, card, choice, note, problem, row, warning } from "../parts/widgets.js";
+import { dateTime, duration } from "../parts/format.js";
+import { badge, card, dropdown, errorBanner, note, row, warning } from "../parts/widgets.js";
 
 const LEGEND = { "line-0": "working", "line-1": "on the critical path", idle: "waiting", bad: "failed" };
 
@@ -12,9 +12,9 @@ function waterfall(report) {
   const spans = [...report.prelude, ...report.phases];
   const total = Math.max(report.seconds, ...spans.map((span) => span.end));
   const place = (seconds) => (100 * Math.min(seconds ?? total, total)) / total;
-  const bar = (look, { start, end }) =>
+  const bar = (className, { start, end }) =>
     h("i", {
-      class: look,
+      class: className,
       title: `From ${duration(start)} to ${duration(end)}`,
       style: `left: ${place(start)}%; width: ${place(end) - place(start)}%`,
     });
@@ -48,12 +48,12 @@ function waterfall(report) {
 }
 
 function render([report, { reports }]) {
-  const boots = reports.map((one) => [one.boot_id, `${moment(one.started)} (${duration(one.seconds)})`]);
+  const boots = reports.map((one) => [one.boot_id, `${dateTime(one.started)} (${duration(one.seconds)})`]);
   return {
     badge: badge(report.state),
-    tools: choice("Boot", boots, report.boot_id, (other) => (location.hash = `/boot/${other}`)),
+    tools: dropdown("Boot", boots, report.boot_id, (other) => (location.hash = `/boot/${other}`)),
     content: [
-      report.failure && problem(report.failure),
+      report.failure && errorBanner(report.failure),
       report.degraded.map(({ name, why }) => warning(`${name} was degraded: ${why}`)),
       card(
         `${report.failure ? "Failed" : "Ready"} after ${duration(report.seconds)}`,
@@ -65,14 +65,14 @@ function render([report, { reports }]) {
 }
 
 export default (id) =>
-  perNode({
+  perNodeView({
     title: "Boot",
     every: 60000,
     async load({ prefix }) {
-      const kept = await get(`${prefix}/boot/reports`);
+      const history = await get(`${prefix}/boot/reports`);
       // The URL may name a boot of the previously selected node.
-      const has = id && kept.reports.some((one) => one.boot_id.startsWith(id));
-      return [await get(prefix + (has ? path`/boot/reports/${id}` : "/boot")), kept];
+      const has = id && history.reports.some((one) => one.boot_id.startsWith(id));
+      return [await get(prefix + (has ? path`/boot/reports/${id}` : "/boot")), history];
     },
     render,
   });

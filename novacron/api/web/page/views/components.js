@@ -1,21 +1,21 @@
 // A node's components, with the reason for each that is not healthy.
 
 import { get } from "../parts/api.js";
-import { perNode } from "../parts/cluster.js";
+import { perNodeView } from "../parts/cluster.js";
 import { duration } from "../parts/format.js";
 import { table } from "../parts/table.js";
 import { badge, failure, note, warning } from "../parts/widgets.js";
 
-const stateOf = ({ state, health }) => (state === "ready" && health.state !== "unknown" ? health.state : state);
-const well = (part) => ["ready", "healthy"].includes(stateOf(part));
+const componentState = ({ state, health }) => (state === "ready" && health.state !== "unknown" ? health.state : state);
+const isHealthy = (part) => ["ready", "healthy"].includes(componentState(part));
 
 const COLUMNS = [
   { title: "Component", value: (part) => part.name },
-  { title: "State", cell: (part) => badge(stateOf(part)) },
+  { title: "State", cell: (part) => badge(componentState(part)) },
   {
     title: "Reason",
     long: true,
-    cell: (part) => (part.failure && !well(part) ? failure(part.failure) : part.health.message),
+    cell: (part) => (part.failure && !isHealthy(part) ? failure(part.failure) : part.health.message),
   },
   { title: "Phase", minor: true, value: (part) => part.phase },
   { title: "Requires", minor: true, long: true, cell: (part) => note(part.requires.join(", ")) },
@@ -23,11 +23,11 @@ const COLUMNS = [
 ];
 
 export default () =>
-  perNode({
+  perNodeView({
     title: "Components",
     load: ({ prefix }) => Promise.all([get(`${prefix}/components`), get(`${prefix}/status`)]),
     render: ([{ components }, status]) => ({
       badge: badge(status.state),
-      content: [status.warnings.map((text) => warning(text)), table(COLUMNS, components.toSorted((a, b) => well(a) - well(b)))],
+      content: [status.warnings.map((text) => warning(text)), table(COLUMNS, components.toSorted((a, b) => isHealthy(a) - isHealthy(b)))],
     }),
   });

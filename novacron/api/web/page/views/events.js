@@ -1,27 +1,27 @@
 // Events of all nodes. Each poll fetches only new events.
 
 import { get } from "../parts/api.js";
-import { missingNodes, NODE_COLUMN, nodeFilter, ofNode } from "../parts/cluster.js";
+import { filterByNode, missingNodeWarnings, NODE_COLUMN, nodeFilter } from "../parts/cluster.js";
 import { redraw } from "../parts/dom.js";
-import { moment } from "../parts/format.js";
+import { dateTime } from "../parts/format.js";
 import { Listing } from "../parts/table.js";
 import { heading, warning } from "../parts/widgets.js";
 
 const MAX_EVENTS = 10000;
 
 const text = (value) => (typeof value === "string" ? value : JSON.stringify(value));
-const change = ({ data }) =>
+const formatDetails = ({ data }) =>
   Object.entries(data)
     .filter(([, value]) => value !== "")
     .map(([name, value]) => `${name}: ${text(value)}`)
     .join(", ");
 
 const COLUMNS = [
-  { title: "Time", value: (event) => event.time, cell: (event) => moment(event.time) },
+  { title: "Time", value: (event) => event.time, cell: (event) => dateTime(event.time) },
   NODE_COLUMN,
   { title: "Kind", minor: true, value: (event) => event.kind },
   { title: "Name", value: (event) => event.name },
-  { title: "Details", long: true, value: change },
+  { title: "Details", long: true, value: formatDetails },
 ];
 
 export default () => {
@@ -51,9 +51,9 @@ export default () => {
     },
     render: ({ missing, nodes }) => [
       heading("Events", nodeFilter(nodes, chosen, choose)),
-      missingNodes(ofNode(missing, chosen), "events"),
+      missingNodeWarnings(filterByNode(missing, chosen), "events"),
       [...lost].map((name) => warning(`Events of ${name} may be missing: the node restarted or discarded them.`)),
-      listing.render(ofNode(events, chosen), "No events yet."),
+      listing.render(filterByNode(events, chosen), "No events yet."),
     ],
   };
 };

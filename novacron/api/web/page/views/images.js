@@ -4,35 +4,35 @@ import { call, get, path, post, upload } from "../parts/api.js";
 import { clusterHeading } from "../parts/cluster.js";
 import { h, update } from "../parts/dom.js";
 import { bytes, day, ORDER } from "../parts/format.js";
-import { ask, confirm, field, nameField, prepare, select } from "../parts/forms.js";
-import { create } from "../parts/machine-forms.js";
+import { confirm, field, nameField, openForm, openOnce, select } from "../parts/forms.js";
+import { createVm } from "../parts/machine-forms.js";
 import { listColumn, Listing } from "../parts/table.js";
-import { action, note, share } from "../parts/widgets.js";
+import { actionButton, note, usageBar } from "../parts/widgets.js";
 
 const KINDS = { disk: "Disk", iso: "ISO", boot: "Kernel or initrd" };
 
-const described = () => [
+const imageFields = () => [
   nameField("", false),
   select("Kind", "kind", [["", "Detect automatically"], ...Object.entries(KINDS)]),
   field("SHA-256", "sha256", { placeholder: "Optional", hint: "The file is rejected if its checksum differs" }),
 ];
 
-function send() {
+function uploadImage() {
   const bar = h("div", {});
-  const fields = [field("File", "file", { type: "file", required: true }), described(), bar];
-  ask("Upload image", "Upload", fields, ({ file, ...wanted }, signal) => {
+  const fields = [field("File", "file", { type: "file", required: true }), imageFields(), bar];
+  openForm("Upload image", "Upload", fields, ({ file, ...wanted }, signal) => {
     const query = new URLSearchParams({ ...wanted, file: file.name, size: file.size });
-    const show = ({ loaded }) => update(bar, share(loaded, file.size, "sent", bytes));
+    const show = ({ loaded }) => update(bar, usageBar(loaded, file.size, "sent", bytes));
     return upload(`/images/upload?${query}`, file, show, signal).finally(() => update(bar, []));
   });
 }
 
-function download() {
+function importFromUrl() {
   const url = field("URL", "url", { type: "url", required: true, hint: "Downloaded by the node, not by your browser" });
-  ask("Import image", "Import", [url, described()], (wanted) => post("/images", wanted));
+  openForm("Import image", "Import", [url, imageFields()], (request) => post("/images", request));
 }
 
-const remove = (image) =>
+const deleteImage = (image) =>
   confirm(`Delete ${image.reference}`, "Delete", "The image will be removed from all nodes.", () =>
     call("DELETE", path`/cluster/images/${image.id}`),
   );
@@ -54,8 +54,8 @@ const COLUMNS = [
   {
     end: true,
     cell: (image) => [
-      image.kind !== "boot" && action("Create VM", () => prepare(() => create(image))),
-      action("Delete", () => remove(image)),
+      image.kind !== "boot" && actionButton("Create VM", () => openOnce(() => createVm(image))),
+      actionButton("Delete", () => deleteImage(image)),
     ],
   },
 ];
@@ -66,7 +66,7 @@ export default () => {
     title: "Images",
     load: () => get("/cluster/images"),
     render: ({ images }) => [
-      clusterHeading("Images", action("Import from URL", download), action("Upload image", send, "primary")),
+      clusterHeading("Images", actionButton("Import from URL", importFromUrl), actionButton("Upload image", uploadImage, "primary")),
       listing.render(images, "No images yet. Upload a cloud image or an ISO."),
     ],
   };

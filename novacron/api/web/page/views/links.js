@@ -1,8 +1,8 @@
 // A node's links to its peers: current transfers and predicted bandwidth.
 
 import { get } from "../parts/api.js";
-import { perNode } from "../parts/cluster.js";
-import { byName, moment, rate } from "../parts/format.js";
+import { perNodeView } from "../parts/cluster.js";
+import { dateTime, rate, sortByName } from "../parts/format.js";
 import { graph } from "../parts/graph.js";
 import { table } from "../parts/table.js";
 import { badge, card, empty, facts, note } from "../parts/widgets.js";
@@ -11,17 +11,17 @@ const FLOWS = [
   { title: "Transfer", cell: (flow) => `${flow.kind} ${flow.name}` },
   { title: "Rate", cell: (flow) => rate(flow.rate_bps) },
   { title: "Rate limit", minor: true, cell: (flow) => rate(flow.held_bps || null) },
-  { title: "Deadline", minor: true, cell: (flow) => moment(flow.deadline_at) },
+  { title: "Deadline", minor: true, cell: (flow) => dateTime(flow.deadline_at) },
 ];
 
-function history(all) {
+function rateGraph(all) {
   // Samples exist only for seconds under load and may be days apart: show the last five minutes.
   const end = all.at(-1).at;
   const samples = all.filter((sample) => sample.at > end - 300);
   return graph({ samples, end, step_seconds: 2 }, { rate_bps: "Measured" }, rate, { band: ["low_bps", "high_bps"] });
 }
 
-const shown = ({ band, ...link }) =>
+const linkCard = ({ band, ...link }) =>
   card(
     `To ${link.name}`,
     facts({
@@ -33,16 +33,16 @@ const shown = ({ band, ...link }) =>
       ],
       Predictor: [link.expert ?? "none", note(link.why)],
     }),
-    link.history.length > 0 && history(link.history),
+    link.history.length > 0 && rateGraph(link.history),
     link.flows.length > 0 && table(FLOWS, link.flows),
   );
 
 export default () =>
-  perNode({
+  perNodeView({
     title: "Links",
     every: 1000,
     load: ({ prefix }) => get(`${prefix}/links?history=300`),
     render: ({ links }, node) => ({
-      content: links.length ? byName(links).map(shown) : empty(`No links yet. A link opens when ${node.name} sends a VM or a file.`),
+      content: links.length ? sortByName(links).map(linkCard) : empty(`No links yet. A link opens when ${node.name} sends a VM or a file.`),
     }),
   });

@@ -1,13 +1,13 @@
 // Exchanges a token for a session cookie. The token is sent once, in a header, and never stored.
 
-import { call, startOver, user } from "../parts/api.js";
+import { call, reloadPage, user } from "../parts/api.js";
 import { h, update } from "../parts/dom.js";
 import { brand } from "../parts/navigation.js";
-import { note, problem } from "../parts/widgets.js";
+import { errorBanner, note } from "../parts/widgets.js";
 
-function loginForm(look, title, hint, loggedIn) {
+function loginForm(className, title, hint, loggedIn) {
   const input = h("input", { type: "password", required: true, autocomplete: "current-password" });
-  const complaint = h("div", {});
+  const errorBox = h("div", {});
 
   async function onsubmit(event) {
     event.preventDefault();
@@ -17,13 +17,13 @@ function loginForm(look, title, hint, loggedIn) {
       await call("POST", "/session", undefined, { authorization: `Bearer ${token}` });
       loggedIn();
     } catch (error) {
-      update(complaint, problem(error));
+      update(errorBox, errorBanner(error));
       input.select();
     }
   }
 
   const label = h("label", {}, h("span", {}, "Token"), input);
-  return h("form", { class: look, onsubmit }, title, label, note(hint), complaint, h("button", { class: "primary" }, "Log in"));
+  return h("form", { class: className, onsubmit }, title, label, note(hint), errorBox, h("button", { class: "primary" }, "Log in"));
 }
 
 /** Show the login form and wait until the user has logged in. */
@@ -47,6 +47,6 @@ export async function logInAgain() {
     dialog.showModal();
   });
   const now = await call("GET", "/whoami").catch(() => ({}));
-  if (now.name !== user.name) await startOver();
+  if (now.name !== user.name) await reloadPage();
   dialog.remove();
 }

@@ -5,40 +5,40 @@ import "../parts/consoles.js";
 import { h } from "../parts/dom.js";
 import { exportVm } from "../parts/export.js";
 import { editFailover, failoverFacts, recoverButton } from "../parts/failover.js";
-import { bytes, duration, exactSize, moment } from "../parts/format.js";
-import { ask, check, confirm, nameField, prepare, size } from "../parts/forms.js";
+import { bytes, dateTime, duration, exactSize } from "../parts/format.js";
+import { checkbox, confirm, nameField, openForm, openOnce, sizeField } from "../parts/forms.js";
 import { loadUsage, usageGraphs } from "../parts/graph.js";
-import { edit, move, of, ports, power } from "../parts/machine-forms.js";
+import { editVm, formatPorts, migrateVm, powerButton, vmPath } from "../parts/machine-forms.js";
 import { table } from "../parts/table.js";
-import { action, badge, card, empty, facts, grid, heading, note, row, warning } from "../parts/widgets.js";
+import { actionButton, badge, card, empty, facts, grid, heading, note, row, warning } from "../parts/widgets.js";
 
-function actions(vm) {
+function vmActions(vm) {
   if (vm.stranded) return recoverButton(vm);
   const clone = () =>
-    ask(`Clone ${vm.name}`, "Clone", [nameField(`${vm.name}-2`), check("Start after cloning", "start")], (wanted) =>
-      post(`${of(vm)}/clone`, wanted),
+    openForm(`Clone ${vm.name}`, "Clone", [nameField(`${vm.name}-2`), checkbox("Start after cloning", "start")], (request) =>
+      post(`${vmPath(vm)}/clone`, request),
     );
   const runs = vm.state !== "stopped";
   const loss = `${runs ? "The VM will be powered off immediately. " : ""}The VM's disks and snapshots will be permanently deleted.`;
   async function remove() {
-    const answer = await call("DELETE", `${of(vm)}?force=${runs}`);
+    const response = await call("DELETE", `${vmPath(vm)}?force=${runs}`);
     location.hash = "/machines";
-    return answer;
+    return response;
   }
   return [
-    runs ? power(vm, "Stop") : power(vm, "Start", "primary"),
-    vm.state === "paused" && power(vm, "Resume", "primary"),
-    vm.state === "running" && [power(vm, "Restart"), power(vm, "Pause")],
-    action("Migrate", () => prepare(() => move(vm))),
-    action("Edit", () => edit(vm)),
-    action("Fail-over", () => editFailover(vm)),
-    action("Clone", clone),
-    action("Export", () => exportVm(vm)),
-    action("Delete", () => confirm(`Delete ${vm.name}`, "Delete", loss, remove)),
+    runs ? powerButton(vm, "Stop") : powerButton(vm, "Start", "primary"),
+    vm.state === "paused" && powerButton(vm, "Resume", "primary"),
+    vm.state === "running" && [powerButton(vm, "Restart"), powerButton(vm, "Pause")],
+    actionButton("Migrate", () => openOnce(() => migrateVm(vm))),
+    actionButton("Edit", () => editVm(vm)),
+    actionButton("Fail-over", () => editFailover(vm)),
+    actionButton("Clone", clone),
+    actionButton("Export", () => exportVm(vm)),
+    actionButton("Delete", () => confirm(`Delete ${vm.name}`, "Delete", loss, remove)),
   ];
 }
 
-const summary = (vm, usage, forecast) => [
+const summaryTab = (vm, usage, forecast) => [
   grid(
     card(
       "VM",
@@ -47,7 +47,7 @@ const summary = (vm, usage, forecast) => [
         Image: vm.image,
         Uptime: vm.uptime_seconds && duration(vm.uptime_seconds),
         "Last exit": vm.last_exit,
-        Created: moment(vm.created_at),
+        Created: dateTime(vm.created_at),
         ID: vm.id,
       }),
     ),
@@ -59,7 +59,7 @@ const summary = (vm, usage, forecast) => [
         Firmware: vm.firmware.toUpperCase(),
         Network: vm.nics.map((nic) => `${nic.bridge ?? "NAT"} (${nic.mac})`).join(", "),
         Addresses: vm.addresses.join(", "),
-        "Published ports": ports(vm),
+        "Published ports": formatPorts(vm),
       }),
     ),
     card("Fail-over and replication", failoverFacts(vm, forecast.nodes)),
@@ -67,7 +67,7 @@ const summary = (vm, usage, forecast) => [
   usageGraphs("Resource usage", usage, { vm }),
 ];
 
-function look(vm, tag) {
+function consoleTab(vm, tag) {
   if (user.role === "viewer") return empty("Consoles require a token with the operator role.");
   if (vm.stranded) return empty(`The VM's node ${vm.node} is down.`);
   if (tag === "guest-screen" && vm.display === "none") {
@@ -76,17 +76,17 @@ function look(vm, tag) {
   return vm.pid ? h(tag, { vm: vm.id }) : empty("The VM is not running.");
 }
 
-function snapshots(vm) {
+function snapshotsTab(vm) {
   const take = () =>
-    ask(
+    openForm(
       `Snapshot of ${vm.name}`,
       "Take snapshot",
-      [nameField(`snapshot-${vm.snapshots.length + 1}`), vm.pid && check("Include memory", "memory", true)],
-      (wanted) => post(`${of(vm)}/snapshots`, wanted),
+      [nameField(`snapshot-${vm.snapshots.length + 1}`), vm.pid && checkbox("Include memory", "memory", true)],
+      (request) => post(`${vmPath(vm)}/snapshots`, request),
     );
   const restore = ({ name }) =>
     confirm(`Restore ${name}`, "Restore", `All changes to ${vm.name} since this snapshot will be lost.`, () =>
-      post(`${of(vm)}/restore`, { snapshot: name }),
+      post(`${vmPath(vm)}/restore`, { snapshot: name }),
     );
   const remove = ({ name }) =>
     confirm(`Delete ${name}`, "Delete", "The snapshot will be permanently deleted. The VM is not affected.", () =>
@@ -94,21 +94,21 @@ function snapshots(vm) {
     );
   const columns = [
     { title: "Name", cell: (one) => [one.name, note(one.current && "Current snapshot")] },
-    { title: "Created", minor: true, cell: (one) => moment(one.created_at) },
+    { title: "Created", minor: true, cell: (one) => dateTime(one.created_at) },
     { title: "Contents", minor: true, cell: (one) => (one.memory ? "disks and memory" : "disks") },
     { title: "Size", cell: (one) => bytes(one.size_bytes) },
-    { end: true, cell: (one) => [action("Restore", () => restore(one)), action("Delete", () => remove(one))] },
+    { end: true, cell: (one) => [actionButton("Restore", () => restore(one)), actionButton("Delete", () => remove(one))] },
   ];
-  return [row(action("Take snapshot", take, "primary")), table(columns, vm.snapshots, "No snapshots yet.")];
+  return [row(actionButton("Take snapshot", take, "primary")), table(columns, vm.snapshots, "No snapshots yet.")];
 }
 
-function disks(vm) {
-  const sized = (value) => size("Size", "size_bytes", { value, required: true });
+function disksTab(vm) {
+  const sized = (value) => sizeField("Size", "size_bytes", { value, required: true });
   const send = (method, disk, body) => call(method, path`/vms/${vm.id}/disks/${disk.name}`, body);
   const add = () =>
-    ask("Add disk", "Add", [nameField("data"), sized("10 GiB")], (wanted) => post(`${of(vm)}/disks`, wanted));
+    openForm("Add disk", "Add", [nameField("data"), sized("10 GiB")], (request) => post(`${vmPath(vm)}/disks`, request));
   const grow = (disk) =>
-    ask(`Grow ${disk.name}`, "Grow", sized(exactSize(disk.size_bytes)), (wanted) => send("PATCH", disk, wanted));
+    openForm(`Grow ${disk.name}`, "Grow", sized(exactSize(disk.size_bytes)), (request) => send("PATCH", disk, request));
   const remove = (disk) =>
     confirm(`Delete ${disk.name}`, "Delete", "All data on the disk will be lost.", () => send("DELETE", disk));
   const columns = [
@@ -119,35 +119,35 @@ function disks(vm) {
     { title: "Pool space used", minor: true, cell: (disk) => bytes(disk.used_bytes) },
     {
       end: true,
-      cell: (disk) => disk.kind === "disk" && [action("Grow", () => grow(disk)), action("Delete", () => remove(disk))],
+      cell: (disk) => disk.kind === "disk" && [actionButton("Grow", () => grow(disk)), actionButton("Delete", () => remove(disk))],
     },
   ];
-  return [row(action("Add disk", add, "primary")), table(columns, vm.disks, "No disks.")];
+  return [row(actionButton("Add disk", add, "primary")), table(columns, vm.disks, "No disks.")];
 }
 
 const TABS = {
-  Summary: summary,
-  Console: (vm) => look(vm, "serial-console"),
-  Screen: (vm) => look(vm, "guest-screen"),
-  Snapshots: snapshots,
-  Disks: disks,
+  Summary: summaryTab,
+  Console: (vm) => consoleTab(vm, "serial-console"),
+  Screen: (vm) => consoleTab(vm, "guest-screen"),
+  Snapshots: snapshotsTab,
+  Disks: disksTab,
 };
 
-export default (id, asked) => {
-  const tab = Object.keys(TABS).find((name) => name.toLowerCase() === asked) ?? "Summary";
+export default (id, requestedTab) => {
+  const tab = Object.keys(TABS).find((name) => name.toLowerCase() === requestedTab) ?? "Summary";
   const tabLink = (name) =>
     h("a", { href: path`#/machines/${id}/${name.toLowerCase()}`, "aria-current": name === tab && "page" }, name);
   return {
     title: "VM",
     async load() {
-      const loaded = await Promise.all([get(of({ id })), tab === "Summary" && loadUsage(of({ id }))]);
+      const loaded = await Promise.all([get(vmPath({ id })), tab === "Summary" && loadUsage(vmPath({ id }))]);
       const [vm] = loaded;
       this.title = vm.name;
       const failsOver = tab === "Summary" && vm.on_node_loss === "restart";
       return [...loaded, failsOver ? await getOptional("/cluster/forecast") : {}];
     },
     render: ([vm, usage, forecast]) => [
-      heading([vm.name, badge(vm.state), note(`on ${vm.node}`)], actions(vm)),
+      heading([vm.name, badge(vm.state), note(`on ${vm.node}`)], vmActions(vm)),
       [
         vm.why,
         vm.exposed && !vm.stranded && `The VM cannot fail over now: ${vm.exposed}`,

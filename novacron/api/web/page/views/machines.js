@@ -3,14 +3,14 @@
 import { call, get, post } from "../parts/api.js";
 import { clusterHeading } from "../parts/cluster.js";
 import { h, redraw, refresh } from "../parts/dom.js";
-import { byName, bytes, duration } from "../parts/format.js";
-import { ask, confirm, prepare } from "../parts/forms.js";
-import { create, force, of, power } from "../parts/machine-forms.js";
-import { ended, notice } from "../parts/notices.js";
+import { bytes, duration, sortByName } from "../parts/format.js";
+import { confirm, openForm, openOnce } from "../parts/forms.js";
+import { createVm, forceCheckbox, powerButton, vmPath } from "../parts/machine-forms.js";
+import { openNotification, waitForTask } from "../parts/notices.js";
 import { Listing } from "../parts/table.js";
-import { action, badge, link, note, share, warning } from "../parts/widgets.js";
+import { actionButton, badge, link, note, usageBar, warning } from "../parts/widgets.js";
 
-const NEXT = { stopped: "Start", running: "Stop", paused: "Resume" };
+const ACTION_BY_STATE = { stopped: "Start", running: "Stop", paused: "Resume" };
 
 const COLUMNS = [
   { title: "Name", value: (vm) => vm.name, cell: (vm) => link(vm.name, "machines", vm.id) },
@@ -21,39 +21,39 @@ const COLUMNS = [
   { title: "Image", minor: true, value: (vm) => vm.image },
   { title: "Addresses", minor: true, value: (vm) => vm.addresses.join(" ") },
   { title: "Uptime", minor: true, value: (vm) => vm.uptime_seconds, cell: (vm) => duration(vm.uptime_seconds) },
-  { minor: true, end: true, cell: (vm) => NEXT[vm.state] && power(vm, NEXT[vm.state]) },
+  { minor: true, end: true, cell: (vm) => ACTION_BY_STATE[vm.state] && powerButton(vm, ACTION_BY_STATE[vm.state]) },
 ];
 
 /** Start a task for each VM and wait for all, with progress and failures in one notification. */
-async function forEach(title, vms, begin) {
-  const show = notice(title);
+async function runBulkAction(title, vms, begin) {
+  const show = openNotification(title);
   const failures = [];
   const fail = (vm) => (error) => void failures.push(`${vm.name}: ${error.message}`);
   const begun = [];
   show("working");
   for (const vm of vms) begun.push(await begin(vm).catch(fail(vm)));
   for (const [n, vm] of vms.entries()) {
-    show("working", share(n, vms.length, "VMs done"));
-    const task = begun[n] && (await ended(begun[n].task).catch(fail(vm)));
+    show("working", usageBar(n, vms.length, "VMs done"));
+    const task = begun[n] && (await waitForTask(begun[n].task).catch(fail(vm)));
     if (task && task.state !== "done") failures.push(`${vm.name}: ${task.error?.what ?? task.state}`);
   }
   show(failures.length ? "failed" : "done", failures.map(note));
   refresh();
 }
 
-function actionsFor(vms) {
+function bulkActions(vms) {
   const title = (verb) => `${verb} ${vms.length > 1 ? `${vms.length} VMs` : vms[0].name}`;
   const each = (verb, unless, begin) => (body) =>
-    void forEach(title(verb), vms.filter((vm) => vm.state !== unless), (vm) => begin(of(vm), body));
+    void runBulkAction(title(verb), vms.filter((vm) => vm.state !== unless), (vm) => begin(vmPath(vm), body));
   const start = each("Start", "running", (vm) => post(`${vm}/start`));
   const stop = each("Stop", "stopped", (vm, body) => post(`${vm}/stop`, body));
   const remove = each("Delete", "deleting", (vm) => call("DELETE", vm));
   const loss = `These VMs' disks and snapshots will be permanently deleted: ${vms.map((vm) => vm.name).join(", ")}.`;
   return [
     h("span", {}, `${vms.length} selected`),
-    action("Start", start),
-    action("Stop", () => ask(title("Stop"), "Stop", force(), stop)),
-    action("Delete", () => confirm(title("Delete"), "Delete", loss, remove)),
+    actionButton("Start", start),
+    actionButton("Stop", () => openForm(title("Stop"), "Stop", forceCheckbox(), stop)),
+    actionButton("Delete", () => confirm(title("Delete"), "Delete", loss, remove)),
   ];
 }
 
@@ -82,9 +82,9 @@ export default () => {
       const chosen = found.filter((vm) => selected.has(vm.id));
       const none = ["No VMs yet. Add an ", link("image", "images"), ", then create a VM from it."];
       return [
-        clusterHeading("VMs", action("Create VM", () => prepare(create), "primary")),
-        byName(nodes).map((node) => node.status !== "up" && warning(`${node.name}: ${node.why}`)),
-        listing.render(all, none, chosen.length > 0 && actionsFor(chosen)),
+        clusterHeading("VMs", actionButton("Create VM", () => openOnce(createVm), "primary")),
+        sortByName(nodes).map((node) => node.status !== "up" && warning(`${node.name}: ${node.why}`)),
+        listing.render(all, none, chosen.length > 0 && bulkActions(chosen)),
       ];
     },
   };

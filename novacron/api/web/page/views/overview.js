@@ -1,27 +1,27 @@
 // The cluster at a glance.
 
 import { get, getOptional } from "../parts/api.js";
-import { memoryShare, stateOf, vcpuShare } from "../parts/capacity.js";
-import { chosenNode, nodeChooser } from "../parts/cluster.js";
+import { memoryUsageBar, nodeStateBadge, vcpuUsageBar } from "../parts/capacity.js";
+import { nodeSelector, selectedNode } from "../parts/cluster.js";
 import { h } from "../parts/dom.js";
-import { byName, bytes, count } from "../parts/format.js";
-import { prepare } from "../parts/forms.js";
+import { bytes, count, sortByName } from "../parts/format.js";
+import { openOnce } from "../parts/forms.js";
 import { loadUsage, usageGraphs } from "../parts/graph.js";
-import { create } from "../parts/machine-forms.js";
+import { createVm } from "../parts/machine-forms.js";
 import { table } from "../parts/table.js";
-import { action, card, heading, link, note, warning } from "../parts/widgets.js";
+import { actionButton, card, heading, link, note, warning } from "../parts/widgets.js";
 
 const COLUMNS = [
   { title: "Node", cell: (node) => link(node.name, "overview", node.node_id) },
-  { title: "State", wraps: true, cell: (node) => [stateOf(node), note(node.why || node.reason)] },
+  { title: "State", wraps: true, cell: (node) => [nodeStateBadge(node), note(node.why || node.reason)] },
   { title: "Running", cell: ({ vms }) => (vms ? `${vms.running} of ${count(vms.all, "VM")}` : "–") },
-  { title: "Allocated vCPUs", minor: true, cell: vcpuShare },
-  { title: "Allocated memory", minor: true, cell: memoryShare },
+  { title: "Allocated vCPUs", minor: true, cell: vcpuUsageBar },
+  { title: "Allocated memory", minor: true, cell: memoryUsageBar },
   { title: "Network", minor: true, value: (node) => node.mode },
   { title: "Version", minor: true, value: (node) => node.version },
 ];
 
-function tiles(nodes) {
+function summaryTiles(nodes) {
   const up = nodes.filter((node) => node.status === "up");
   const sum = (figure, of = up) => of.reduce((total, node) => total + (figure(node) ?? 0), 0);
   const total = (name) => sum((node) => node[name]);
@@ -43,7 +43,7 @@ function tiles(nodes) {
   );
 }
 
-function firing(alerts) {
+function firingAlertsBanner(alerts) {
   const found = alerts.filter((alert) => alert.state === "firing");
   const names = [...new Set(found.map((alert) => `${alert.name} on ${alert.node}`))];
   const text = names.slice(0, 5).join(", ") + (names.length > 5 ? ", …" : "");
@@ -54,16 +54,16 @@ export default () => ({
   title: "Overview",
   async load() {
     const [{ nodes }, { alerts = [] }] = await Promise.all([get("/cluster/nodes"), getOptional("/cluster/alerts")]);
-    const node = chosenNode(nodes);
+    const node = selectedNode(nodes);
     const [{ degraded = [] }, usage] = await Promise.all([getOptional(`${node.prefix}/status`), loadUsage(`${node.prefix}/node`)]);
     return { nodes, alerts, node, degraded, usage };
   },
   render: ({ nodes, alerts, node, degraded, usage }) => [
-    heading(["Overview", note("of all nodes")], action("Create VM", () => prepare(create), "primary")),
-    firing(alerts),
+    heading(["Overview", note("of all nodes")], actionButton("Create VM", () => openOnce(createVm), "primary")),
+    firingAlertsBanner(alerts),
     degraded.map(({ name, why }) => warning(link(name, "components"), ` is degraded on ${node.name}: ${why}`)),
-    tiles(nodes),
-    table(COLUMNS, byName(nodes), "No nodes."),
-    usageGraphs(`Resource usage of ${node.name}`, usage, { host: node, tools: nodeChooser(nodes, node) }),
+    summaryTiles(nodes),
+    table(COLUMNS, sortByName(nodes), "No nodes."),
+    usageGraphs(`Resource usage of ${node.name}`, usage, { host: node, tools: nodeSelector(nodes, node) }),
   ],
 });

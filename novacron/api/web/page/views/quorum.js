@@ -2,10 +2,10 @@
 
 import { getOptional, user } from "../parts/api.js";
 import { h } from "../parts/dom.js";
-import { fate, recoverButton, replicaState } from "../parts/failover.js";
-import { byName, count } from "../parts/format.js";
+import { describeForecast, recoverButton, replicaState } from "../parts/failover.js";
+import { count, sortByName } from "../parts/format.js";
 import { table } from "../parts/table.js";
-import { badge, card, facts, grid, heading, link, note, problem, warning } from "../parts/widgets.js";
+import { badge, card, errorBanner, facts, grid, heading, link, note, warning } from "../parts/widgets.js";
 
 const vmLink = (vm) => link(vm.name, "machines", vm.id);
 
@@ -20,18 +20,18 @@ const MEMBERS = [
   { title: "State", long: true, cell: (member) => (member.role ? badge(member.state) : member.cannot_vote || "Eligible to vote") },
 ];
 
-function restarts({ vms }) {
+function restartForecast({ vms }) {
   if (!vms.length) return "None";
   const summary = `${vms.filter((vm) => vm.restarts_on).length} of ${count(vms.length, "VM")} would restart`;
   // List the VMs that would not restart first.
-  const sorted = byName(vms).sort((a, b) => Boolean(a.restarts_on) - Boolean(b.restarts_on));
-  return [summary, sorted.map((vm) => note([vmLink(vm), " · ", fate(vm)]))];
+  const sorted = sortByName(vms).sort((a, b) => Boolean(a.restarts_on) - Boolean(b.restarts_on));
+  return [summary, sorted.map((vm) => note([vmLink(vm), " · ", describeForecast(vm)]))];
 }
 
 const LOSSES = [
   { title: "Failed node", cell: (node) => link(node.name, "overview", node.node_id) },
   { title: "Quorum", cell: (node) => badge(node.keeps_quorum ? "quorum retained" : "quorum lost") },
-  { title: "VMs with fail-over", long: true, cell: restarts },
+  { title: "VMs with fail-over", long: true, cell: restartForecast },
   { title: "Other VMs", cell: (node) => `${count(node.vms_without_failover, "VM")} would wait` },
 ];
 
@@ -48,7 +48,7 @@ const REPLICATED = [
   { title: "Replica", long: true, cell: replicaState },
 ];
 
-function quorum(state) {
+function quorumDetails(state) {
   const voters = state.voters.filter((one) => one.role === "voter");
   const serving = voters.filter((one) => one.state === "serves").length;
   const needed = Math.floor(voters.length / 2) + 1;
@@ -66,12 +66,12 @@ function quorum(state) {
           "CA key holders": state.authority?.holders.toSorted().join(", "),
         }),
       ),
-      table(MEMBERS, byName([...state.voters, ...state.others]), "No voters."),
+      table(MEMBERS, sortByName([...state.voters, ...state.others]), "No voters."),
     ),
   ];
 }
 
-function verdict({ error, voters }) {
+function quorumBadge({ error, voters }) {
   if (error) return badge("unknown");
   // The sole voter of an embedded store is reported as the leader even while it is down.
   const led = voters.some((one) => one.leads && !["down", "does not answer"].includes(one.state));
@@ -84,15 +84,15 @@ export default () => ({
   title: "Quorum",
   load: () => Promise.all(["/cluster", "/cluster/forecast", "/cluster/vms"].map(getOptional)),
   render([state, forecast, { vms = [], elsewhere = [], error }]) {
-    const all = byName([...vms, ...elsewhere]);
+    const all = sortByName([...vms, ...elsewhere]);
     const waiting = all.filter((vm) => vm.stranded);
     const replicated = all.filter((vm) => vm.replica);
     return [
-      heading(["Quorum", note(`as seen from ${user.node}`), verdict(state)]),
-      state.error ? problem(state.error) : quorum(state),
-      error && problem(error),
+      heading(["Quorum", note(`as seen from ${user.node}`), quorumBadge(state)]),
+      state.error ? errorBanner(state.error) : quorumDetails(state),
+      error && errorBanner(error),
       waiting.length > 0 && section("VMs of lost nodes", table(WAITING, waiting)),
-      section("If a node were lost now", forecast.error ? problem(forecast.error) : table(LOSSES, byName(forecast.nodes), "No node is up.")),
+      section("If a node were lost now", forecast.error ? errorBanner(forecast.error) : table(LOSSES, sortByName(forecast.nodes), "No node is up.")),
       replicated.length > 0 && section("Replicated VMs", table(REPLICATED, replicated)),
     ];
   },

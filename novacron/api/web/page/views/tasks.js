@@ -1,13 +1,13 @@
 // Active and recent tasks of all nodes.
 
 import { get, user } from "../parts/api.js";
-import { clusterHeading, missingNodes } from "../parts/cluster.js";
-import { duration, moment } from "../parts/format.js";
-import { cancel, isActive, progress } from "../parts/notices.js";
+import { clusterHeading, missingNodeWarnings } from "../parts/cluster.js";
+import { dateTime, duration } from "../parts/format.js";
+import { cancelTask, isActive, progress } from "../parts/notices.js";
 import { Listing } from "../parts/table.js";
-import { action, badge } from "../parts/widgets.js";
+import { actionButton, badge } from "../parts/widgets.js";
 
-const took = (task) => task.finished_at && task.finished_at - task.created_at;
+const durationSeconds = (task) => task.finished_at && task.finished_at - task.created_at;
 
 const COLUMNS = [
   { title: "Task", value: (task) => task.kind },
@@ -15,9 +15,9 @@ const COLUMNS = [
   { title: "State", value: (task) => task.state, cell: (task) => badge(task.state) },
   { title: "Progress", long: true, cell: progress },
   { title: "Node", minor: true, value: (task) => task.node },
-  { title: "Created", minor: true, value: (task) => task.created_at, cell: (task) => moment(task.created_at) },
-  { title: "Duration", minor: true, value: took, cell: (task) => duration(took(task)) },
-  { end: true, cell: (task) => isActive(task) && action("Cancel", () => cancel(task)) },
+  { title: "Created", minor: true, value: (task) => task.created_at, cell: (task) => dateTime(task.created_at) },
+  { title: "Duration", minor: true, value: durationSeconds, cell: (task) => duration(durationSeconds(task)) },
+  { end: true, cell: (task) => isActive(task) && actionButton("Cancel", () => cancelTask(task)) },
 ];
 
 export default () => {
@@ -30,6 +30,6 @@ export default () => {
       this.every = all.some(isActive) ? 1000 : null;
       return [all.sort((a, b) => isActive(b) - isActive(a) || b.created_at - a.created_at), missing_nodes];
     },
-    render: ([tasks, missing]) => [clusterHeading("Tasks"), missingNodes(missing, "tasks"), listing.render(tasks, "No tasks yet.")],
+    render: ([tasks, missing]) => [clusterHeading("Tasks"), missingNodeWarnings(missing, "tasks"), listing.render(tasks, "No tasks yet.")],
   };
 };

@@ -2,10 +2,10 @@
 
 import { call, get, path, post, user } from "../parts/api.js";
 import { h, update } from "../parts/dom.js";
-import { moment } from "../parts/format.js";
-import { ask, confirm, field, inform, select } from "../parts/forms.js";
+import { dateTime } from "../parts/format.js";
+import { confirm, field, openForm, select, showResult } from "../parts/forms.js";
 import { Listing } from "../parts/table.js";
-import { action, badge, button, heading, note, row, warning } from "../parts/widgets.js";
+import { actionButton, badge, button, heading, note, row, warning } from "../parts/widgets.js";
 
 const DAY_SECONDS = 86400;
 const ROLES = [
@@ -15,7 +15,7 @@ const ROLES = [
 ];
 const LIFETIMES = [[DAY_SECONDS, "1 day"], [30 * DAY_SECONDS, "30 days"], [365 * DAY_SECONDS, "1 year"], ["", "Never"]];
 
-const when = (time) => moment(Date.parse(time) / 1000);
+const formatTimestamp = (time) => dateTime(Date.parse(time) / 1000);
 
 /** Show a new token's secret, which is discarded when the dialog closes. */
 function showSecret(name, secret) {
@@ -31,20 +31,20 @@ function showSecret(name, secret) {
       update(status, "Press Ctrl+C to copy");
     }
   }
-  inform(`Token ${name}`, [warning("Copy the secret now. It will not be shown again."), label, row(button("Copy", copy), status)]);
+  showResult(`Token ${name}`, [warning("Copy the secret now. It will not be shown again."), label, row(button("Copy", copy), status)]);
 }
 
-function create() {
+function createToken() {
   const fields = [
     field("Name", "name", { required: true, hint: "The token's purpose, shown in the audit log" }),
     select("Role", "role", ROLES),
     select("Valid on", "scope", [["cluster", "All nodes"], ["node", `Only ${user.node}`]]),
     select("Expires after", "ttl", LIFETIMES, 30 * DAY_SECONDS, { parse: Number }),
   ];
-  ask("Create token", "Create", fields, async (wanted) => showSecret(wanted.name, (await post("/tokens", wanted)).secret));
+  openForm("Create token", "Create", fields, async (request) => showSecret(request.name, (await post("/tokens", request)).secret));
 }
 
-function revoke(token) {
+function revokeToken(token) {
   const own = token.id === user.name ? " You are logged in with it, and will be logged out." : "";
   confirm(`Revoke ${token.name}`, "Revoke", `Requests with this token will be rejected.${own}`, () =>
     call("DELETE", path`/tokens/${token.id}`),
@@ -66,8 +66,8 @@ const COLUMNS = [
   },
   { title: "Valid on", value: (token) => (token.scope === "cluster" ? "all nodes" : user.node) },
   { title: "State", value: (token) => token.state, cell: (token) => badge(token.state) },
-  { title: "Expires", minor: true, value: (token) => token.expires, cell: (token) => (token.expires ? when(token.expires) : "Never") },
-  { end: true, cell: (token) => token.state === "active" && action("Revoke", () => revoke(token)) },
+  { title: "Expires", minor: true, value: (token) => token.expires, cell: (token) => (token.expires ? formatTimestamp(token.expires) : "Never") },
+  { end: true, cell: (token) => token.state === "active" && actionButton("Revoke", () => revokeToken(token)) },
 ];
 
 export default () => {
@@ -76,7 +76,7 @@ export default () => {
     title: "Tokens",
     load: () => get("/tokens"),
     render: ({ tokens, cluster_unavailable }) => [
-      heading(["Tokens", note(`of the cluster and of ${user.node}`)], action("Create token", create, "primary")),
+      heading(["Tokens", note(`of the cluster and of ${user.node}`)], actionButton("Create token", createToken, "primary")),
       cluster_unavailable && warning(`Cannot load cluster tokens: ${cluster_unavailable}`),
       listing.render(tokens, "No tokens."),
       note("Tokens local to another node are listed on that node's web page."),
