@@ -1,8 +1,7 @@
-"""The cache component: hits in memory, and hits in Redis against coredis.
+"""Benchmark the cache component: memory hits, and Redis hits against bare coredis.
 
-Each sample is a process of its own; in each round all take their turn. coredis has one connection pool, on
-the same server. Redis hits are of keys that are read for the first time: each costs the component the
-read, and the place in memory where the next one is found.
+Samples are interleaved, each in its own process. coredis uses one pool on the same server. Redis
+hits read each key for the first time, so they include the cost of caching it in memory.
 """
 
 from __future__ import annotations
@@ -24,10 +23,10 @@ _VALUE_BYTES = 64
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
-        "--rounds", type=int, default=5, help="samples of each, interleaved (default: 5)"
+        "--rounds", type=int, default=5, help="interleaved samples per case (default: 5)"
     )
     parser.add_argument(
-        "--seconds", type=float, default=1.0, help="length of a sample (default: 1)"
+        "--seconds", type=float, default=1.0, help="duration of a sample (default: 1)"
     )
 
 
@@ -53,7 +52,7 @@ def measure(args: argparse.Namespace) -> dict[str, Any]:
 
 
 def fill(server: RedisServer) -> None:
-    """Give *server* the values that are read, as nodes write them."""
+    """Write the keys that the benchmark reads, in the format that nodes use."""
     source = (
         "for n = 0, ARGV[1] - 1 do "
         "redis.call('SET', KEYS[1] .. n, '=' .. string.rep('x', ARGV[2]), 'PX', ARGV[3]) end"
@@ -120,12 +119,12 @@ def _figures(series: Series) -> dict[str, Any]:
 def as_text(result: dict[str, Any]) -> str:
     memory = result["memory"]
     lines = [
-        f"median of {result['rounds']} samples of {result['seconds']:g} s, all in turn",
+        f"median of {result['rounds']} samples of {result['seconds']:g} s, interleaved",
         "",
         f"hits in memory: {memory['get_nowait_per_s']:,.0f}/s (get_nowait), "
         f"{memory['get_per_s']:,.0f}/s (get)",
         "",
-        f"{'Redis':<22} {'rate/s':>10} {'of driver':>10} {'p50 us':>9} {'p99 us':>9}",
+        f"{'Redis':<22} {'rate/s':>10} {'vs driver':>10} {'p50 us':>9} {'p99 us':>9}",
     ]
     for subject in ("driver", "redis"):
         for name, figures in result[subject].items():
@@ -136,7 +135,7 @@ def as_text(result: dict[str, Any]) -> str:
                     f"{figures['p50_us']:9.0f} {figures['p99_us']:9.0f}"
                 )
     hits = result["redis"]["first_level_hits_per_s"]
-    lines += ["", f"hits in memory before Redis: {hits:,.0f}/s"]
+    lines += ["", f"hits in the memory tier in front of Redis: {hits:,.0f}/s"]
     return "\n".join(lines)
 
 
@@ -154,6 +153,6 @@ def plot(result: dict[str, Any], path: Path) -> None:
             label=subject,
         )
     axes.set_yticks([position + height / 2 for position in range(len(names))], names)
-    axes.set_xlabel("operations a second")
+    axes.set_xlabel("operations per second")
     axes.legend(frameon=False)
     save(figure, path, result["environment"])

@@ -1,4 +1,4 @@
-"""One sample of ``python -m bench cache``: JSON in, JSON out. ``python -m bench.cache_worker``."""
+"""Worker that takes one sample of the cache benchmark, with JSON on standard input and output."""
 
 from __future__ import annotations
 
@@ -22,13 +22,12 @@ from novacron.network import Network
 from novacron.security import Security
 
 _WARM_UP = 0.2
-"""Of the sample's length, before anything counts."""
 _HITS = 1000
-"""Hits in memory between two looks at the clock, which costs as much as one."""
+"""Hits between clock reads; reading the clock costs as much as one hit."""
 _VALUE = b"x" * 64
 KEYS = 400_000
 MAX_STALENESS = 3600.0
-"""Seconds: what is read is there as long as the bench runs."""
+"""Long enough that no key expires during the benchmark."""
 
 
 def component(request: dict[str, Any]) -> Cache:
@@ -41,7 +40,7 @@ def component(request: dict[str, Any]) -> Cache:
             "address": request["address"],
             "tls": "off",
             "prefix": request["prefix"],
-            # Two ends of the machine wait for each other here; a busy moment is no outage.
+            # Client and server share this host's CPUs; a load spike is not an outage.
             "timeout": 5.0,
             "connect_timeout": 60.0,
             "max_staleness": MAX_STALENESS,
@@ -73,7 +72,6 @@ async def _load() -> bytes:
 
 
 async def memory_hits(request: dict[str, Any]) -> dict[str, float]:
-    """Hits a second in the store of the component."""
     async with running(request) as cache:
         await cache.get_or_load("key", _load)
         began, hits, seconds = time.perf_counter(), 0, request["seconds"]
@@ -91,9 +89,9 @@ async def memory_hits(request: dict[str, Any]) -> dict[str, float]:
 async def repeated(
     operation: Callable[[int], Awaitable[object]], tasks: int, seconds: float
 ) -> dict[str, float]:
-    """Operations a second of *tasks* tasks; each gets another number each time."""
+    """Measure the rate and latency of *operation* in *tasks* tasks, with a new key per call."""
     begin = time.perf_counter() + seconds * _WARM_UP
-    end = begin + seconds  # or when one was measured, on a machine that is so slow
+    end = begin + seconds  # extended on a slow host until one call is measured
     latencies: list[float] = []
 
     async def repeat(number: int) -> None:
@@ -114,18 +112,18 @@ async def repeated(
 
 
 async def redis_hits(request: dict[str, Any]) -> dict[str, float]:
-    """Values that another one has written: found in Redis, not yet in memory."""
+    """Measure reads of values that are in Redis but not yet in memory."""
     async with running(request) as cache:
 
         async def read(number: int) -> None:
             if await cache.get(f"key:{number}") is None:
-                raise AssertionError(f"key:{number} is not there")
+                raise AssertionError(f"key:{number} not found")
 
         return await repeated(read, request["tasks"], request["seconds"])
 
 
 async def redis_writes(request: dict[str, Any]) -> dict[str, float]:
-    """Misses: each claims its key in Redis, loads the value, and writes it there."""
+    """Measure cache misses, each of which claims its key in Redis, loads and stores the value."""
     run = os.getpid()
     async with running(request) as cache:
 
@@ -136,7 +134,7 @@ async def redis_writes(request: dict[str, Any]) -> dict[str, float]:
 
 
 async def driver(request: dict[str, Any]) -> dict[str, float]:
-    """The same with coredis alone."""
+    """Measure Redis reads or writes with bare coredis, as a baseline."""
     from coredis import Redis
 
     host, _, port = request["address"].rpartition(":")
@@ -144,7 +142,7 @@ async def driver(request: dict[str, Any]) -> dict[str, float]:
 
         async def read(number: int) -> None:
             if await redis.get(f"{request['prefix']}2:key:{number}") is None:
-                raise AssertionError(f"key:{number} is not there")
+                raise AssertionError(f"key:{number} not found")
 
         async def write(number: int) -> None:
             await redis.set(f"{request['prefix']}plain:{number % 1000}", _VALUE, px=300_000)

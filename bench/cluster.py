@@ -1,9 +1,8 @@
-"""Three nodes on one PostgreSQL and one Redis, two of them joined by token, while the servers fail.
+"""Benchmark a three-node cluster while its shared PostgreSQL and Redis servers fail.
 
-All three are loaded over REST: reads, and tokens made in the shared database. Meanwhile tokens are
-made on one node, used on a second, revoked on a third and tried on the second until it refuses them.
-Each server is killed (SIGKILL, every process at once) and started again in turn. At the end every
-write that was acknowledged is looked for in the database.
+All nodes get REST reads and token writes. Meanwhile tokens are created on one node, used on a
+second, revoked on a third and retried until rejected. Each server in turn is killed (SIGKILL to all
+its processes) and restarted. Finally every acknowledged write is checked in the database.
 """
 
 from __future__ import annotations
@@ -34,10 +33,10 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--rounds", type=int, default=3, help="times each server is killed (default: 3)"
     )
     parser.add_argument(
-        "--outage", type=float, default=4.0, metavar="S", help="seconds it is away (default: 4)"
+        "--outage", type=float, default=4.0, metavar="S", help="outage duration (default: 4)"
     )
     parser.add_argument(
-        "--calm", type=float, default=4.0, metavar="S", help="seconds between (default: 4)"
+        "--calm", type=float, default=4.0, metavar="S", help="pause between outages (default: 4)"
     )
 
 
@@ -49,7 +48,7 @@ def measure(args: argparse.Namespace) -> dict[str, Any]:
 
 
 def run(directory: Path, rounds: int, outage: float, calm: float) -> dict[str, Any]:
-    """Raises BenchError: the cluster could not be made, or did not come back."""
+    """Kill and restart each server under load; raise BenchError if the cluster does not recover."""
     directory.chmod(0o755)
     with Backends(directory) as backends, Cluster(backends) as cluster:
         say("cluster of three, two joined by token; ")
@@ -68,7 +67,7 @@ def run(directory: Path, rounds: int, outage: float, calm: float) -> dict[str, A
                     time.sleep(outage)
                     server.start()
                     recoveries[name].append(cluster.wait_whole())
-                    say(f"back after {recoveries[name][-1]:.2f} s")
+                    say(f"recovered after {recoveries[name][-1]:.2f} s")
                     time.sleep(calm)
             watch.wait_one()
         say("\n")
@@ -107,11 +106,11 @@ def run(directory: Path, rounds: int, outage: float, calm: float) -> dict[str, A
 
 
 _FROZEN = 9.5
-"""Seconds of a call that something has waited for which has no deadline of its own."""
+"""A call this slow was blocked on something that has no timeout of its own."""
 
 
 class Cluster:
-    """Three nodes; leaving it stops them, and a stop that fails is an error."""
+    """A context manager that runs three nodes and raises if one fails to stop."""
 
     def __init__(self, backends: Backends) -> None:
         self._backends = backends
@@ -170,11 +169,11 @@ class Cluster:
         self.nodes.append(stack.enter_context(node))
 
     def stalls(self) -> list[Worst]:
-        """Of each node's event loop, since the cluster was whole."""
+        """Return each node's worst event loop stall since the cluster first became ready."""
         return [meter.worst() for meter in self._meters]
 
     def start_again(self, number: int) -> Boot:
-        """Start the node, which has stopped, on the data it has; its addresses are new ones."""
+        """Start a stopped node on its existing data directory, with new addresses."""
         path = self._directory(number) / "node.json"
         node = Boot(self._directory(number) / "data", "--config", str(path))
         self.nodes[number] = self._stack.enter_context(node)
@@ -197,10 +196,9 @@ class Cluster:
         return result.stdout
 
     def wait_whole(self) -> float:
-        """Seconds until every node says that it is ready and nothing degraded.
+        """Wait until every node is ready and not degraded; return the seconds it took.
 
-        Raises:
-          BenchError: not within :data:`_DEADLINE`.
+        Raises BenchError on timeout.
         """
         began = time.monotonic()
         waiting = list(self.clients)
@@ -210,14 +208,14 @@ class Cluster:
             if isinstance(last, dict) and last.get("state") == "ready":
                 waiting.pop(0)
             elif time.monotonic() - began > _DEADLINE:
-                raise BenchError(f"a node did not come back: {last}")
+                raise BenchError(f"timed out waiting for a node to become ready: {last}")
             else:
                 time.sleep(_POLL_SECONDS)
         return time.monotonic() - began
 
 
 class _Revocations:
-    """How long a revoked token goes on working on another node than the one it was revoked on."""
+    """Measures how long other nodes still accept a revoked token."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._clients = cluster.clients
@@ -226,7 +224,7 @@ class _Revocations:
         self._stop = threading.Event()
         self._thread = threading.Thread(target=self._run)
         self.staleness: list[float] = []
-        """Seconds from the answer to the revocation to when the last call began that was let in."""
+        """Seconds from the revocation's response to the start of the last accepted call."""
 
     def __enter__(self) -> _Revocations:
         self._thread.start()
@@ -237,15 +235,13 @@ class _Revocations:
         self._thread.join()
 
     def wait_one(self) -> None:
-        """On a machine so slow that nothing has been tried yet.
-
-        Raises:
-          BenchError: not within :data:`_DEADLINE`.
-        """
+        """Wait until at least one revocation is measured, or raise BenchError on timeout."""
         give_up = time.monotonic() + _DEADLINE
         while not self.staleness:
             if time.monotonic() > give_up:
-                raise BenchError("no token could be made, used, revoked and refused")
+                raise BenchError(
+                    "timed out waiting for a token to be created, used, revoked and rejected"
+                )
             time.sleep(_POLL_SECONDS)
 
     def _run(self) -> None:
@@ -260,7 +256,7 @@ class _Revocations:
             user = Client(
                 self._addresses[used_on], made.document["secret"], authority=self._authority
             )
-            # Used, so that the node keeps it; with the database away it may not know it at all.
+            # Use the token so that the node caches it; this can fail during a database outage.
             if user.call("GET", "/api/v1/whoami").status != 200:
                 continue
             path = f"/api/v1/tokens/{made.document['id']}"
@@ -268,7 +264,7 @@ class _Revocations:
                 continue
             revoked = accepted = time.monotonic()
             while (answer := user.call("GET", "/api/v1/whoami")).status == 200:
-                # Not its end: how long the answer took says nothing of what the node believed.
+                # Use the call's start: a slow response does not mean the token stayed valid.
                 accepted = answer.ended - answer.seconds
                 time.sleep(_POLL_SECONDS)
             if answer.status == 401:
@@ -283,14 +279,14 @@ def as_text(result: dict[str, Any]) -> str:
         f"writes acknowledged {result['writes_acknowledged']}, refused "
         f"{result['writes_refused']}, lost {lost}",
         f"revoked tokens {result['revocations']}, accepted at most {worst:g} s later "
-        f"(median {result['median_staleness_s']:g}; stated {result['stated_staleness_s']:g})",
-        f"calls {result['calls']}, without an answer {result['calls_without_answer']}, slowest "
+        f"(median {result['median_staleness_s']:g}; limit {result['stated_staleness_s']:g})",
+        f"calls {result['calls']}, unanswered {result['calls_without_answer']}, slowest "
         f"{result['slowest_call_s']:g} s",
-        f"longest step of an event loop {result['longest_step_ms']:g} ms",
+        f"longest event loop step {result['longest_step_ms']:g} ms",
     ]
     for name, figures in result["recovery_s"].items():
         lines.append(
-            f"{name} back until all nodes whole: median {figures['median']:g} s, worst "
+            f"{name} restart to all nodes ready: median {figures['median']:g} s, worst "
             f"{figures['worst']:g} s"
         )
     return "\n".join(lines)
@@ -303,5 +299,5 @@ def plot(result: dict[str, Any], path: Path) -> None:
     names = list(result["recovery_s"])
     axes.barh(names, [result["recovery_s"][name]["worst"] for name in names], color="#8fb4d8")
     axes.barh(names, [result["recovery_s"][name]["median"] for name in names], color="#2f6fab")
-    axes.set_xlabel("s from the server's start until every node is whole (dark: median)")
+    axes.set_xlabel("seconds from server restart until all nodes are ready (dark: median)")
     save(figure, path, result["environment"])

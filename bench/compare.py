@@ -1,4 +1,4 @@
-"""Boot time and API calls a second of this checkout, against another commit's in the same run."""
+"""Compare this checkout's boot time and API throughput with another commit's in one run."""
 
 from __future__ import annotations
 
@@ -24,16 +24,16 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         type=Path,
         help="a built checkout of the other commit; it runs with this environment's libraries",
     )
-    parser.add_argument("--runs", type=int, default=40, help="boots of each (40)")
-    parser.add_argument("--rounds", type=int, default=11, help="of REST and gRPC (11)")
-    parser.add_argument("--calls", type=int, default=3000, help="in each round (3000)")
+    parser.add_argument("--runs", type=int, default=40, help="boots per checkout (default: 40)")
+    parser.add_argument("--rounds", type=int, default=11, help="REST and gRPC rounds (default: 11)")
+    parser.add_argument("--calls", type=int, default=3000, help="calls per round (default: 3000)")
 
 
 def measure(args: argparse.Namespace) -> dict[str, Any]:
     if not (args.checkout / "novacron/boot/__main__.py").is_file():
         raise BenchError(f"{args.checkout} is not a checkout of NovaCron")
     if min(args.runs, args.rounds) < 1 or args.calls < AT_ONCE:
-        raise BenchError(f"it takes at least 1 run, and 1 round of {AT_ONCE} calls")
+        raise BenchError(f"--runs and --rounds must be at least 1 and --calls at least {AT_ONCE}")
     checkouts = {"this": ROOT, "other": args.checkout.resolve()}
     with tempfile.TemporaryDirectory(prefix="novacron-bench-") as work, ExitStack() as stack:
         boot = partial(_boot, Path(work), checkouts)

@@ -1,7 +1,7 @@
-"""What a create costs in a cluster of three nodes with many VMs, against one with none.
+"""Benchmark the CPU cost of creating a VM in a full three-node cluster and in an empty one.
 
-Both clusters run side by side and take turns, so whatever disturbs one disturbs the other. While one creates a
-VM the other is idle, which gives the CPU time that is not the create's.
+Both clusters run side by side and alternate, so noise affects them equally. While one creates a VM,
+the other provides the idle CPU baseline.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ from bench.rest_load import Client, admin_token
 
 NODES = 3
 WINDOW_SECONDS = 1.3
-"""From a create to the end of its measurement: reports, copies and metrics follow within a second."""
+"""Measurement window per create; reports, replication and metrics follow within a second."""
 WARM_UP = NODES
 _DEADLINE_SECONDS = 300.0
 _TEMPLATE = "template"
@@ -37,8 +37,10 @@ _SPEC = {"image": "base", "memory_bytes": 64 * 2**20, "start": False}
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("--vms", type=int, default=1000, help="in the full cluster (default: 1000)")
-    parser.add_argument("--runs", type=int, default=15, help="creates in each (default: 15)")
+    parser.add_argument(
+        "--vms", type=int, default=1000, help="VMs in the full cluster (default: 1000)"
+    )
+    parser.add_argument("--runs", type=int, default=15, help="creates per cluster (default: 15)")
 
 
 def measure(args: argparse.Namespace) -> dict[str, Any]:
@@ -82,13 +84,13 @@ def measure(args: argparse.Namespace) -> dict[str, Any]:
 
 
 class Cluster:
-    """Three voters on the loopback. Leaving it kills them."""
+    """A cluster of three voters on loopback; leaving the context kills them."""
 
     def __init__(self, root: Path) -> None:
         self.busy: list[tuple[float, float]] = []
-        """CPU seconds and seconds of each window with a create."""
+        """CPU seconds and elapsed seconds of each window with a create."""
         self.idle: list[float] = []
-        """CPU seconds per second of the windows without."""
+        """CPU seconds per second of each idle window."""
         self._root = root
         self._homes = [root / f"node-{number}" for number in range(NODES)]
         self._nodes: list[Boot] = []
@@ -133,7 +135,7 @@ class Cluster:
             self.task(number, "POST", f"nodes/{home.name}/vms", body)
 
     def seed(self, count: int) -> None:
-        """Restart the nodes with *count* stopped VMs between them. They publish these as after an upgrade."""
+        """Restart the nodes with *count* stopped VMs in total, published as after an upgrade."""
         for node in self._nodes:
             node.stop()
         self._running.close()
@@ -143,7 +145,7 @@ class Cluster:
             self._start(number)
 
     def wait_settled(self, count: int) -> None:
-        """Delete the templates, and wait until every VM is known everywhere and the nodes are at rest."""
+        """Delete the templates, then wait until the nodes are idle and all list every VM."""
         _wait(self._has_voters, "three voters")
         for number in range(NODES):
             self.task(number, "DELETE", f"vms/{_TEMPLATE}-{number}")
@@ -157,24 +159,24 @@ class Cluster:
             time.sleep(2)
             return self.cpu() - before < 0.5
 
-        _wait(rests, "the nodes to come to rest")
+        _wait(rests, "the nodes to become idle")
         for number in range(NODES):
             _wait(partial(is_known, number), f"a list of {count} VMs")
 
     def create(self, name: str) -> None:
-        """Through each node in turn, on the node that the scheduler chooses."""
+        """Create a VM through the next node in rotation, and let the scheduler place it."""
         self.task(len(self.busy) % NODES, "POST", "vms", {"name": name, **_SPEC})
 
     def task(self, number: int, method: str, path: str, body: object = None) -> None:
         task = self._call(number, method, path, body)["task"]
         while task["state"] not in ("done", "failed", "cancelled"):
-            # No version is this high, so the answer comes when the task ends.
+            # The version is never reached, so the long poll returns when the task ends.
             task = self._call(number, "GET", f"tasks/{task['id']}?wait=20&version=1000000")
         if task["state"] != "done":
             raise BenchError(f"{method} {path}: {task['error']}")
 
     def cpu(self) -> float:
-        """CPU seconds of the nodes and all their children, etcd and qemu-img among them."""
+        """Return the CPU time of the nodes and their children, including etcd and qemu-img."""
         return sum(_tree_cpu_seconds(node.process.pid) for node in self._nodes)
 
     def figures(self) -> dict[str, float]:
@@ -222,7 +224,7 @@ class Cluster:
 
 
 def _copy_template(data: Path, numbers: range) -> None:
-    """Give a stopped node copies of its one VM: the record, the task that created it, and the files."""
+    """Clone a stopped node's only VM: its record, its create task and its files."""
     with contextlib.closing(sqlite3.connect(data / "vm" / "state.db")) as file, file:
         query = "SELECT id, name, body FROM record WHERE kind = ? AND body LIKE ?"
         [(vm_id, vm_name, vm)] = file.execute(query, ("machine", "%"))
@@ -237,7 +239,7 @@ def _copy_template(data: Path, numbers: range) -> None:
 
 
 def _tree_cpu_seconds(pid: int) -> float:
-    """Of *pid* and its descendants. Those that have ended count in the kernel's ticks."""
+    """Return the CPU time of *pid* and its descendants; exited ones have clock tick resolution."""
     try:
         fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
         ended = (int(fields[13]) + int(fields[14])) / os.sysconf("SC_CLK_TCK")
@@ -256,13 +258,13 @@ def _wait(condition: Callable[[], bool], what: str) -> None:
     deadline = time.monotonic() + _DEADLINE_SECONDS
     while not condition():
         if time.monotonic() > deadline:
-            raise BenchError(f"waited {_DEADLINE_SECONDS:g} s in vain for {what}")
+            raise BenchError(f"timed out after {_DEADLINE_SECONDS:g} s waiting for {what}")
         time.sleep(0.5)
 
 
 def as_text(result: dict[str, Any]) -> str:
     rows = [
-        f"{count:>6} VMs  {one['cpu_s'] * 1000:6.1f} ms a create, {one['cpu_with_idle_s'] * 1000:6.1f} ms "
+        f"{count:>6} VMs  {one['cpu_s'] * 1000:6.1f} ms per create, {one['cpu_with_idle_s'] * 1000:6.1f} ms "
         f"with the idle load of {one['idle_cpu_share']:.1%}"
         for count, one in ((0, result["empty"]), (result["vms"], result["full"]))
     ]

@@ -1,12 +1,9 @@
-"""The database component against the bare driver of its engine: operations a second, and how long one
-takes.
+"""Benchmark the database component's throughput and latency against the bare driver.
 
-Each sample is a process of its own; in each round all take their turn. SQLite's driver is ``sqlite3``
-in one thread, PostgreSQL's is psycopg in one thread with one connection, on the same server, over the
-same TLS, waiting for the disk as the store does. Ratios are to that one thread, whatever the number of
-tasks: it is what a program gets that does nothing but call the driver. Beside it stand the driver in
-Trio's worker threads, a hop for each operation (``hops``), which is what the store is an alternative to,
-and for many tasks on PostgreSQL the driver in as many threads of its own.
+Samples are interleaved, each in its own process. The baseline for all ratios is ``sqlite3`` or
+psycopg in one thread on one connection, with the store's server, TLS and durability. Also measured:
+the driver in Trio's worker threads with one thread hop per operation (``hops``), which the store
+replaces, and for PostgreSQL the driver in one dedicated thread per task.
 """
 
 from __future__ import annotations
@@ -37,14 +34,12 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         help="the engine to measure (default: both)",
     )
     parser.add_argument(
-        "--rounds", type=int, default=5, help="samples of each, interleaved (default: 5)"
+        "--rounds", type=int, default=5, help="interleaved samples per case (default: 5)"
     )
     parser.add_argument(
-        "--seconds", type=float, default=1.0, help="length of a sample (default: 1)"
+        "--seconds", type=float, default=1.0, help="duration of a sample (default: 1)"
     )
-    parser.add_argument(
-        "--no-sync", action="store_true", help="let PostgreSQL not wait for the disk"
-    )
+    parser.add_argument("--no-sync", action="store_true", help="do not let PostgreSQL sync to disk")
 
 
 def measure(args: argparse.Namespace) -> dict[str, Any]:
@@ -68,7 +63,7 @@ def measure(args: argparse.Namespace) -> dict[str, Any]:
 
 @contextmanager
 def _place(engine: str, directory: Path, *, durable: bool) -> Iterator[dict[str, Any]]:
-    """A database with its rows, and how to get there."""
+    """Create and populate a database, and yield its connection settings."""
     about: dict[str, Any] = {"engine": engine, "directory": str(directory)}
     if engine == "sqlite":
         about["path"] = str(directory / "bench.db")
@@ -148,7 +143,7 @@ def _figures(series: Series, engine: str, work: str) -> dict[str, Any]:
 
 def as_text(result: dict[str, Any]) -> str:
     lines = [
-        f"{'':<12}{'':<13}{'':<19}{'a second':>10} {'P50 us':>9} {'P99 us':>9} {'ratio':>6} "
+        f"{'':<12}{'':<13}{'':<19}{'ops/s':>10} {'P50 us':>9} {'P99 us':>9} {'ratio':>6} "
         f"{'to hops':>8}",
     ]
     for engine, works in result["engines"].items():
@@ -168,7 +163,7 @@ def as_text(result: dict[str, Any]) -> str:
         [
             *lines,
             "",
-            "ratio: to the driver in one thread; to hops: to the driver in Trio's threads; medians",
+            "medians; ratio: vs the driver in one thread; to hops: vs the driver in Trio's threads",
         ]
     )
 
@@ -191,7 +186,7 @@ def plot(result: dict[str, Any], path: Path) -> None:
                 label=subject.replace("_", ", tasks: "),
             )
         axis.set_xticks(range(len(works)), list(works))
-        axis.set_ylabel("operations a second")
+        axis.set_ylabel("operations per second")
         axis.set_title(engine)
         axis.legend(frameon=False)
     save(figure, path, result["environment"])

@@ -1,9 +1,7 @@
-"""One subject of ``bench database`` in a process of its own: a request on standard input, latencies
-and a rate on standard output.
+"""Worker that takes one sample of the database benchmark, with JSON on standard input and output.
 
-The component is booted as a node boots it, around it only what it asks for. The driver does the same
-statements with nothing between; *hopping*, each operation is done in one of Trio's worker threads, which
-is the least a program on Trio pays for a driver that blocks.
+The component starts as on a node, with stub dependencies. The driver runs the same statements
+directly, or (``hops``) in Trio's worker threads, the minimum cost of a blocking driver on Trio.
 """
 
 from __future__ import annotations
@@ -39,11 +37,11 @@ WRITE = "UPDATE item SET size = size + 1 WHERE id = :id"
 
 Operation = Callable[[int], object]
 _WARM_UP = 0.15
-"""Share of the time that is not counted: statements are prepared in it, connections opened."""
+"""Unmeasured time, relative to the sample, for opening connections and preparing statements."""
 
 
 class _Around:
-    """What the component asks of a node."""
+    """Stub for the database component's dependencies."""
 
     boot_id = "bench"
     node_id = "11111111-1111-4111-8111-111111111111"
@@ -79,7 +77,7 @@ def component(request: dict[str, Any]) -> Database:
 
 
 class Clock:
-    """Counts what happens after the warm-up and until the end."""
+    """Records the latency of operations between the warm-up and the end of the sample."""
 
     def __init__(self, seconds: float) -> None:
         self.begin = time.perf_counter() + seconds * _WARM_UP
@@ -87,7 +85,7 @@ class Clock:
         self.latencies: list[float] = []
 
     def note(self, started: float) -> bool:
-        """Note an operation; whether another one is to be made."""
+        """Record one operation's latency, and return whether to continue."""
         now = time.perf_counter()
         if started >= self.begin and now <= self.end:
             self.latencies.append(now - started)
@@ -149,7 +147,7 @@ def component_operation(database: Database, work: str) -> Callable[[int], Awaita
 
 
 def through_driver(request: dict[str, Any]) -> dict[str, float]:
-    """In one thread and on one connection, or in as many of both as there are tasks."""
+    """Measure the bare database driver with one thread and one connection per task."""
     clock = Clock(request["seconds"])
     threads = request["tasks"]
 
@@ -175,7 +173,7 @@ def through_driver(request: dict[str, Any]) -> dict[str, float]:
 
 
 async def through_hops(request: dict[str, Any]) -> dict[str, float]:
-    """As many connections as may be used at once: one that writes to SQLite, else one a task."""
+    """Measure the driver in Trio's threads, with a connection per task (one for SQLite writes)."""
     alone = request["engine"] == "sqlite" and request["work"] != "read"
     with contextlib.ExitStack() as stack:
         free = [
@@ -209,10 +207,10 @@ def driver(request: dict[str, Any]) -> Iterator[Operation]:
 def _sqlite_driver(request: dict[str, Any]) -> Iterator[Operation]:
     from novacron.database.sqlite.connection import open_reader, open_writer
 
-    # Opened as the store does: the same journal, the same waits for the disk.
+    # Use the store's journal and sync settings.
     opener = open_reader if request["work"] == "read" else open_writer
     raw = opener(Path(request["path"]))
-    # Of several that open at once one looks through the log, and the others wait, as in the store.
+    # On concurrent opens one connection recovers the WAL and the rest wait, as in the store.
     raw.execute("PRAGMA busy_timeout=5000").close()
 
     def read(row: int) -> object:

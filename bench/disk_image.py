@@ -1,4 +1,4 @@
-"""A file system's image, and the same image after some of its files were changed."""
+"""Generate an ext4 image and a second version with some files changed."""
 
 from __future__ import annotations
 
@@ -14,22 +14,20 @@ from bench.harness import BenchError
 from bench.processes import program
 
 _TIME = "1750000000"
-"""All times within, so that the images are the same for the same content."""
+"""Used for all timestamps, so that the images are reproducible."""
 _ID = "6f2d3c1e-58a4-4b0e-9a57-3d1f0c9b7e42"
 _BLOCK = 4096
 _FULL = 0.6
-"""Of the image holds files at first."""
 _CHANGED = 0.06
-"""Of the files get other bytes, and half as many each go and come."""
+"""Share of files rewritten; half as many are deleted, and as many added as deleted."""
 _GROUP = 100
-"""Files in a folder: they are of many sizes, so there may be many."""
 _DEADLINE = 120.0
 
 
 def write(first: Path, second: Path, size: int, content: Iterator[bytes], seed: int) -> str:
-    """Version 1 and 2 of an ext4 image of *size* bytes with files of *content*; what was changed.
+    """Write two versions of an ext4 image of *size* bytes, and return a summary of the changes.
 
-    Version 2 is version 1 after a system wrote to it, so that what stayed is where it was.
+    The second is a copy modified in place, so unchanged files keep their offsets.
 
     Raises:
       BenchError: e2fsprogs is missing or failed.
@@ -48,7 +46,7 @@ def write(first: Path, second: Path, size: int, content: Iterator[bytes], seed: 
         script, note = _changes(folder, files, draw, content)
         (folder / "script").write_text(script)
         told = _run([change, "-w", "-f", str(folder / "script"), str(second)])
-    # debugfs repeats its commands, and says what it could not do on the lines between.
+    # debugfs echoes its commands and prints errors on the lines in between.
     failed = [
         line for line in told.splitlines() if line and not line.startswith(("debugfs", "All"))
     ]
@@ -61,7 +59,7 @@ def write(first: Path, second: Path, size: int, content: Iterator[bytes], seed: 
 def _files(
     tree: Path, total: int, draw: random.Random, content: Iterator[bytes]
 ) -> list[tuple[str, int]]:
-    """Fill *tree* with files of *total* bytes; their names within and sizes."""
+    """Fill *tree* with files of *total* bytes, and return their relative paths and sizes."""
     made: list[tuple[str, int]] = []
     most = max(2 * _BLOCK, min(1 << 20, total // 16))
     while total > 0:
@@ -79,7 +77,7 @@ def _files(
 def _changes(
     folder: Path, files: Sequence[tuple[str, int]], draw: random.Random, content: Iterator[bytes]
 ) -> tuple[str, str]:
-    """What debugfs is to do, and that in words."""
+    """Return a debugfs script that changes some files, and a summary of the changes."""
     count = max(1, round(len(files) * _CHANGED))
     half = max(1, count // 2)
     chosen = draw.sample(files, min(len(files), count + half))
@@ -97,7 +95,7 @@ def _changes(
         written += size
     gone = len(chosen) - count
     note = (
-        f"{count} of {len(files)} files changed, {gone} gone, {gone} added: "
+        f"{count} of {len(files)} files changed, {gone} deleted, {gone} added: "
         f"{written / (1 << 20):.1f} MiB written"
     )
     return "\n".join(lines) + "\n", note
@@ -123,7 +121,7 @@ def _run(command: Sequence[str]) -> str:
             stdin=subprocess.DEVNULL,
         )
     except subprocess.TimeoutExpired as exc:
-        raise BenchError(f"{command[0]} took more than {_DEADLINE:.0f} s") from exc
+        raise BenchError(f"{command[0]} timed out after {_DEADLINE:.0f} s") from exc
     except subprocess.CalledProcessError as exc:
         raise BenchError(f"{command[0]} failed: {exc.stderr.strip()}") from exc
     return result.stdout + result.stderr

@@ -1,8 +1,4 @@
-"""Runs the real boot engine on synthetic components, in this process.
-
-``python -m bench.engine`` is the worker of the benches: a request as JSON on standard input, the
-result on standard output, one process for each measurement.
-"""
+"""Worker that runs the real boot engine on synthetic components, with JSON input and output."""
 
 from __future__ import annotations
 
@@ -29,11 +25,11 @@ from novacron.boot.registry import Definition  # noqa: E402
 from novacron.component import Component, Criticality, Phase  # noqa: E402
 
 _AMPLE = 3600.0
-"""Seconds: deadlines are not what is measured."""
+"""Long enough that no deadline affects a measurement."""
 
 
 class Sleeper(Component):
-    """Takes *seconds* to be ready, and does nothing else; 0 does not even wait."""
+    """A component that only sleeps for *seconds* at start-up; with 0 it does not yield."""
 
     criticality = Criticality.CRITICAL
     start_timeout = _AMPLE
@@ -66,10 +62,9 @@ def definitions(graph: Graph) -> list[Definition]:
 
 
 def run_engine(parts: Sequence[Definition], options: EngineOptions) -> dict[str, float]:
-    """Boot *parts* to READY and stop them; seconds of both.
+    """Boot *parts* to READY, stop them, and return both durations in seconds.
 
-    Raises:
-      RuntimeError: the engine did not become READY or did not stop cleanly.
+    Raises RuntimeError if the engine does not become READY or does not stop cleanly.
     """
     moments: dict[str, float] = {}
     stop: Callable[[str], None] = lambda reason: None  # noqa: E731
@@ -86,7 +81,7 @@ def run_engine(parts: Sequence[Definition], options: EngineOptions) -> dict[str,
     code = trio.run(engine.run)
     ended = time.perf_counter()
     if code != 0 or "ready" not in moments:
-        raise RuntimeError(f"the engine ended with code {code}: {view.failure}")
+        raise RuntimeError(f"the engine exited with code {code}: {view.failure}")
     return {"start": moments["ready"] - began, "stop": ended - moments["ready"]}
 
 

@@ -1,4 +1,4 @@
-"""etcd as a peer: a maintained node daemon with a database, from process start to healthy."""
+"""Time etcd from process start to healthy, as a baseline for node boot time."""
 
 from __future__ import annotations
 
@@ -17,11 +17,7 @@ _POLL_SECONDS = 0.002
 
 
 def program() -> str:
-    """Where etcd is.
-
-    Raises:
-      BenchError: it is not installed; the text names Debian's package.
-    """
+    """Return the path of etcd, or raise BenchError naming the Debian package to install."""
     found = shutil.which("etcd")
     if found is None:
         raise BenchError("etcd is not installed (Debian: apt-get install etcd-server)")
@@ -34,11 +30,9 @@ def version() -> str:
 
 
 def start_seconds(data_dir: Path) -> float:
-    """Start etcd on *data_dir* with its defaults, on free ports, wait until ``/health`` says so,
-    stop it; seconds from just before the fork to healthy.
+    """Start and stop a default etcd on *data_dir*; return the seconds from fork to healthy.
 
-    Raises:
-      BenchError: it did not become healthy.
+    Raises BenchError if etcd does not become healthy.
     """
     client, peer = free_port(), free_port()
     log = data_dir.parent / "etcd.log"
