@@ -1,10 +1,9 @@
-"""Three nodes, two of them joined by token, on two PostgreSQL servers that change places under load.
+"""Benchmark three nodes under load while their PostgreSQL primary fails over to a standby.
 
-Each round the primary is killed (SIGKILL, every process at once), every other time while the standby has
-not heard of it for a moment, and the standby is promoted a moment later; the nodes, which name both, go on with that one. Then the killed one comes back as a standby, and
-the next round changes the roles back. Afterwards two servers take changes at once: the old primary
-comes back as it was while the new one is restarted and a node boots, and then a standby is promoted
-beside a primary that lives. Every acknowledged write is looked for at the end of each part.
+Each round kills the primary (SIGKILL, every other time with a lagging standby), promotes the
+standby and rejoins the old primary as standby. The nodes list both servers. Split-brain cases
+follow: the old primary returns while the new one restarts or a node boots, and a standby is
+promoted beside a live primary. Every acknowledged write is checked after each part under load.
 """
 
 from __future__ import annotations
@@ -27,13 +26,16 @@ MODES = ("synchronous", "asynchronous")
 _DEADLINE = 300.0
 _POLL_SECONDS = 0.01
 _RESTART = 1.0
-"""Seconds the new primary is away while the old one could be taken for it."""
+"""Downtime of the new primary, during which nodes could mistake the old one for it."""
 _WRITES = "/api/v1/tokens"
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
-        "--replication", choices=(*MODES, "both"), default="both", help="(default: both)"
+        "--replication",
+        choices=(*MODES, "both"),
+        default="both",
+        help="replication mode (default: both)",
     )
     parser.add_argument(
         "--rounds", type=int, default=4, help="times the primary is killed (default: 4)"
@@ -43,27 +45,27 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         type=float,
         default=1.0,
         metavar="S",
-        help="seconds from its end to the promotion (default: 1)",
+        help="seconds from the kill to the promotion (default: 1)",
     )
     parser.add_argument(
         "--lag",
         type=float,
         default=0.5,
         metavar="S",
-        help="seconds that the standby is behind at every other kill (default: 0.5)",
+        help="standby lag in seconds at every other kill (default: 0.5)",
     )
     parser.add_argument(
-        "--calm", type=float, default=3.0, metavar="S", help="seconds between (default: 3)"
+        "--calm", type=float, default=3.0, metavar="S", help="pause between steps (default: 3)"
     )
     parser.add_argument(
-        "--rtt-ms", type=float, default=10.0, help="between the two servers (default: 10)"
+        "--rtt-ms", type=float, default=10.0, help="RTT between the two servers (default: 10)"
     )
 
 
 def measure(args: argparse.Namespace) -> dict[str, Any]:
     if args.rounds < 1 or args.calm <= 0 or min(args.outage, args.lag, args.rtt_ms) < 0:
         raise BenchError(
-            "--rounds must be at least 1, --calm above 0, --outage, --lag and --rtt-ms not below"
+            "--rounds must be at least 1, --calm positive, and --outage, --lag and --rtt-ms at least 0"
         )
     found: dict[str, Any] = {
         "rounds": args.rounds,
@@ -97,9 +99,10 @@ def run(
     durable: bool = True,
     two_primaries: bool = True,
 ) -> dict[str, Any]:
-    """*two_primaries*: whether to go on with two servers that take changes at once.
+    """Measure database fail-overs under load, then split-brain cases if *two_primaries*.
 
-    Raises BenchError: the cluster could not be made, or a node did not write again."""
+    Raises BenchError if the cluster does not start or a node does not resume writing.
+    """
     directory.chmod(0o755)
     with contextlib.ExitStack() as stack:
         pair = stack.enter_context(
@@ -124,7 +127,7 @@ def run(
 
 
 class _Parts:
-    """What is done to the servers, and what became of the nodes' writes meanwhile."""
+    """Database failure scenarios and their effect on the nodes' writes."""
 
     def __init__(self, pair: PostgresqlPair, loads: list[Load], outage: float, calm: float) -> None:
         self._pair = pair
@@ -157,7 +160,7 @@ class _Parts:
         }
 
     def _change_places(self) -> list[float]:
-        """Seconds from the order to promote until each node has written again."""
+        """Kill the primary, promote the standby, and return each node's seconds to its next write."""
         self._pair.primary.kill()
         self._pair.lose()
         time.sleep(self._outage)
@@ -169,13 +172,12 @@ class _Parts:
         give_up = time.monotonic() + _DEADLINE
         while (found := load.first_write(since)) is None:
             if time.monotonic() > give_up:
-                raise BenchError("a node did not write again after a promotion")
+                raise BenchError("timed out waiting for a node to resume writing after a promotion")
             time.sleep(_POLL_SECONDS)
         return found
 
     def old_primary_returns(self) -> dict[str, Any]:
-        """The old primary takes changes again, as it was left, and the new one is restarted: for a
-        moment the wrong one is the only one."""
+        """Restart the new primary while the stale old one is back and is briefly the only server."""
         say("\nthe old primary returns ")
         self._change_places()
         self._pair.return_alone()
@@ -191,7 +193,7 @@ class _Parts:
         return found | {"write_again_s": {"worst": round(max(took), 3)}}
 
     def promoted_beside(self) -> dict[str, Any]:
-        """The standby is promoted while the primary lives, cut off from it and not from the nodes."""
+        """Promote a standby that is partitioned from its primary while the nodes reach both."""
         say("\na standby is promoted beside its primary ")
         self._pair.part()
         ordered = time.monotonic()
@@ -199,24 +201,23 @@ class _Parts:
         self._pair.promote()
         self._wait_beats(promoted)
         moved = time.monotonic() - ordered
-        say(f"all nodes write to it {moved:.2f} s later")
+        say(f"all nodes write to the new primary {moved:.2f} s later")
         time.sleep(self._calm)
         found = self._account(self._pair.primary, self._pair.standby)
         self._pair.rejoin()
         return found | {"moved_s": round(moved, 3)}
 
     def _wait_beats(self, promoted: float) -> None:
-        """Until every node's health has written to the server that was promoted."""
+        """Wait until every node has written a heartbeat to the promoted server."""
         give_up = time.monotonic() + _DEADLINE
         query = f"SELECT count(*) FROM node_heartbeat WHERE beat > {promoted}"
         while int(self._pair.primary.psql(query)) < len(self._loads):
             if time.monotonic() > give_up:
-                raise BenchError("a node goes on with the old primary")
+                raise BenchError("timed out waiting for a node to leave the old primary")
             time.sleep(10 * _POLL_SECONDS)
 
     def _account(self, primary: PostgreSQL, old: PostgreSQL | None = None) -> dict[str, Any]:
-        """What became of the calls since the last account. *old*: a server besides the primary that
-        took changes: what it alone has is named."""
+        """Summarize the calls since the last summary, counting writes that only *old* has."""
         outcomes = [load.take() for load in self._loads]
         acknowledged = {
             outcome.document["id"]
@@ -251,9 +252,11 @@ def _tokens(server: PostgreSQL) -> set[str]:
 
 
 def _boot_with_both(pair: PostgresqlPair, cluster: Cluster) -> dict[str, Any]:
-    """A node that has stopped before a promotion is started after it; the old primary is there too,
-    takes changes, and stands first in the node's list every other time."""
-    say("\na node boots with both ")
+    """Count how often a node that was down during a promotion boots on the stale primary.
+
+    The stale primary comes first in the node's host list every other time.
+    """
+    say("\na node boots with two primaries ")
     found = {"boots": 0, "on_the_old_one": 0}
     for _ in range(2):
         cluster.nodes[-1].stop()
@@ -271,7 +274,7 @@ def _boot_with_both(pair: PostgresqlPair, cluster: Cluster) -> dict[str, Any]:
 def as_text(result: dict[str, Any]) -> str:
     lines = [
         f"{result['rounds']} kills of the primary, half of them with the standby {result['lag_s']:g} s "
-        f"behind; promoted {result['outage_s']:g} s later, {result['rtt_ms']:g} ms between them",
+        f"behind; promoted {result['outage_s']:g} s later, {result['rtt_ms']:g} ms RTT between the servers",
     ]
     for mode in MODES:
         if mode in result:
@@ -282,22 +285,26 @@ def as_text(result: dict[str, Any]) -> str:
 def _lines(found: dict[str, Any]) -> list[str]:
     again, boots = found["write_again_s"], found["node_boots_with_both"]
     lines = [
-        f"  fail-over: {_writes(found)}; writing again after the promotion: a node "
+        f"  fail-over: {_writes(found)}; writes resumed after the promotion: per node "
         f"{again['median']:g} s (median), all {again['all_nodes_median']:g} s, worst "
         f"{again['worst']:g} s",
-        f"    without an answer {found['calls_without_answer']} calls, longest silence "
+        f"    unanswered calls {found['calls_without_answer']}, longest gap "
         f"{found['longest_silence_s']:g} s, slowest call {found['slowest_call_s']:g} s",
     ]
     for name, words in (
         ("old_primary_returns", "the old primary returns"),
-        ("promoted_beside", "promoted beside it"),
+        ("promoted_beside", "standby promoted beside a live primary"),
     ):
         part = found[name]
-        lines.append(f"  {words}: {_writes(part)}, to the old one {part['writes_to_the_old_one']}")
+        lines.append(
+            f"  {words}: {_writes(part)}, only on the old primary {part['writes_to_the_old_one']}"
+        )
     lines.append(
-        f"    all nodes on the promoted one {found['promoted_beside']['moved_s']:g} s later"
+        f"    all nodes on the new primary {found['promoted_beside']['moved_s']:g} s later"
     )
-    lines.append(f"  boots with both {boots['boots']}, on the old one {boots['on_the_old_one']}")
+    lines.append(
+        f"  boots with two primaries {boots['boots']}, on the old one {boots['on_the_old_one']}"
+    )
     return lines
 
 
@@ -319,5 +326,5 @@ def plot(result: dict[str, Any], path: Path) -> None:
 
     axes.barh(modes, of("worst"), color="#8fb4d8")
     axes.barh(modes, of("all_nodes_median"), color="#2f6fab")
-    axes.set_xlabel("s from the promotion until every node writes again (dark: median)")
+    axes.set_xlabel("seconds from promotion until all nodes resume writing (dark: median)")
     save(figure, path, result["environment"])

@@ -1,4 +1,4 @@
-"""What else moves a file on one machine: rsync, through its daemon or alone, and cp."""
+"""Baselines for local file transfers: rsync (direct or through its daemon) and cp."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _POLL_SECONDS = 0.005
 @dataclass(frozen=True, slots=True)
 class Move:
     gbps: float
-    """10^9 bits of the file a second, holes counted as bytes."""
+    """Throughput in 10^9 bits per second, counting holes as data."""
     seconds: float
     cpu_s_per_gib: float
     """User and system time of all processes that took part."""
@@ -30,22 +30,18 @@ class Move:
     def of(cls, source: Path, seconds: float, cpu_seconds: float) -> Self:
         size = source.stat().st_size
         if size == 0:
-            raise BenchError(f"{source} is empty: it has no throughput")
+            raise BenchError(f"cannot measure throughput: {source} is empty")
         return cls(size * 8 / 1e9 / seconds, seconds, cpu_seconds / (size / GIB))
 
 
 def same_bytes(source: Path, target: Path, who: str) -> None:
-    """Compare, outside of what is timed.
-
-    Raises:
-      BenchError: the files differ, or *target* is not there.
-    """
+    """Raise BenchError if *target* is missing or differs from *source*."""
     try:
         same = filecmp.cmp(source, target, shallow=False)
     except OSError as exc:
-        raise BenchError(f"{who} left nothing to compare: {exc}") from exc
+        raise BenchError(f"cannot verify the copy by {who}: {exc}") from exc
     if not same:
-        raise BenchError(f"{who} changed bytes: {source} and {target} differ")
+        raise BenchError(f"{who} corrupted the copy: {source} and {target} differ")
 
 
 def cp_version() -> str:
@@ -57,22 +53,13 @@ def rsync_version() -> str:
 
 
 def cp(source: Path, target: Path, *, timeout: float = 300.0) -> Move:
-    """``cp``, reading and writing every byte: neither shared extents nor holes are used.
-
-    Raises:
-      BenchError: it failed, took more than *timeout* seconds or changed bytes.
-    """
+    """Time a ``cp`` of every byte (no reflinks or holes), or raise BenchError."""
     copy = [program("cp", "coreutils"), "--reflink=never", "--sparse=never"]
     return _alone([*copy, str(source), str(target)], source, target, timeout)
 
 
 def rsync(source: Path, target: Path, *, timeout: float = 300.0) -> Move:
-    """``rsync`` between two local paths: its processes talk through a socket pair, the whole file is
-    sent, and its own checksum of it is verified as always.
-
-    Raises:
-      BenchError: it is missing, failed, took more than *timeout* seconds or changed bytes.
-    """
+    """Time a local whole-file ``rsync``, including its own checksum, or raise BenchError."""
     copy = [program("rsync", "rsync"), "--whole-file", "--ignore-times"]
     return _alone([*copy, str(source), str(target)], source, target, timeout)
 
@@ -85,16 +72,12 @@ def _alone(argv: list[str], source: Path, target: Path, timeout: float) -> Move:
 
 
 def rsync_daemon(source: Path, target: Path, *, timeout: float = 300.0) -> Move:
-    """``rsync`` from a daemon on the loopback: one TCP connection, the whole file.
-
-    Raises:
-      BenchError: it is missing, failed, took more than *timeout* seconds or changed bytes.
-    """
+    """Time a whole-file ``rsync`` from a loopback daemon over TCP, or raise BenchError."""
     rsync_program = program("rsync", "rsync")
     with tempfile.TemporaryDirectory() as folder:
         port = free_port()
         settings = Path(folder, "rsyncd.conf")
-        # As root it would serve as nobody, who need not be able to read the file.
+        # A daemon started by root would run as user nobody, which may not read the file.
         owner = "uid = 0\ngid = 0\n" if os.geteuid() == 0 else ""
         settings.write_text(
             f"use chroot = no\nlog file = {folder}/log\n{owner}"
@@ -120,7 +103,7 @@ def _wait_listening(port: int, server: Measured) -> None:
             socket.create_connection(("127.0.0.1", port), timeout=1).close()
         except OSError as exc:
             if server.ended() or time.monotonic() > give_up:
-                raise BenchError(f"rsync's daemon does not listen:\n{server.output()}") from exc
+                raise BenchError(f"the rsync daemon is not listening:\n{server.output()}") from exc
             time.sleep(_POLL_SECONDS)
         else:
             return

@@ -1,22 +1,21 @@
 """The import floor: a process that imports third-party modules and does nothing else.
 
-Run as ``python -m bench.floor FILE``, FILE holding a JSON list of module names. The clock stops
-before anything of the measuring itself is imported.
+Run as ``python -m bench.floor FILE``, where FILE holds a JSON list of module names. Timing stops
+before the measurement's own imports.
 """
 
 from __future__ import annotations
 
 import gc
 
-# As the node does, and for the same reason.
+# The node also disables garbage collection while it boots.
 gc.disable()
 
 import sys  # noqa: E402
 
 
 def third_party(names: list[str]) -> list[str]:
-    """Those of *names* (keys of ``sys.modules``) that are neither the standard library's, nor ours,
-    nor the interpreter's or the installer's own doing."""
+    """Return the third-party modules among *names*, which are keys of ``sys.modules``."""
     ours = {"novacron", "bench", "__main__", "__mp_main__", "_distutils_hack", "cython_runtime"}
     found = []
     for name in names:

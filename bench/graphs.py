@@ -1,4 +1,4 @@
-"""Graphs of components with times: the design's, random ones, the node's own. Pure."""
+"""Dependency graphs of timed components: from the design, random, or from a real boot."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from novacron.boot.report import PHASES, Report, finished
 
 
 class Node(NamedTuple):
-    """One component: it works *seconds*, after all of *requires*."""
+    """A component that takes *seconds* to start once all of *requires* are ready."""
 
     name: str
     phase: str
@@ -24,12 +24,12 @@ class Graph(NamedTuple):
 
     @property
     def work(self) -> float:
-        """Seconds of one component after the other."""
+        """The start time of all components in sequence."""
         return sum(node.seconds for node in self.nodes)
 
     @property
     def critical_path(self) -> float:
-        """Seconds no schedule can beat: the longest chain of each phase, phase after phase."""
+        """The minimum boot time in seconds: the sum of each phase's longest dependency chain."""
         ends: dict[str, float] = {}
         total = 0.0
         for phase in PHASES:
@@ -39,7 +39,6 @@ class Graph(NamedTuple):
 
     @property
     def limit(self) -> float:
-        """The greatest speed-up the graph allows."""
         return self.work / self.critical_path
 
     def scaled(self, factor: float) -> Graph:
@@ -59,7 +58,7 @@ class Graph(NamedTuple):
 
 
 def _end(node: Node, members: Sequence[Node], ends: dict[str, float]) -> float:
-    """Seconds after its phase's start at which *node* can be ready at the earliest."""
+    """Return the earliest time *node* can be ready, in seconds from the start of its phase."""
     if node.name not in ends:
         by_name = {member.name: member for member in members}
         before = (_end(by_name[name], members, ends) for name in node.requires if name in by_name)
@@ -68,13 +67,15 @@ def _end(node: Node, members: Sequence[Node], ends: dict[str, float]) -> float:
 
 
 def reference() -> Graph:
-    """The design's core and services with the times of its published trace, in seconds. Sequential
-    17.3, critical path 8.3: it allows 2.08, whatever was claimed for it."""
+    """Return the graph of the design's core and services phases, timed from its published trace.
+
+    Sequential time is 17.3 s and the critical path 8.3 s, so the speed-up limit is 2.08.
+    """
     return Graph("reference", (*_CORE, *_SERVICES))
 
 
 def reference_whole() -> Graph:
-    """The same with its pre_init phase."""
+    """Return the design's reference graph including the pre_init phase."""
     return Graph("reference with pre_init", (*_PRE_INIT, *_CORE, *_SERVICES))
 
 
@@ -99,8 +100,7 @@ _SERVICES = (
 
 
 def random_graph(components: int, seed: int) -> Graph:
-    """*components* over the four phases; each depends on up to three earlier ones of its phase and
-    works 5 to 60 ms. The same seed is the same graph, on every machine."""
+    """Generate a reproducible graph of 5-60 ms components, each with 0-3 dependencies in its phase."""
     source = random.Random(seed)
     nodes: list[Node] = []
     for index in range(components):
@@ -113,7 +113,7 @@ def random_graph(components: int, seed: int) -> Graph:
 
 
 def node_graph(report: Report) -> Graph:
-    """The graph of a real boot with the times its components took."""
+    """Build the dependency graph of a real boot, with its measured component times."""
     nodes = []
     for record in report.components:
         end, start = finished(record), record["started"]

@@ -1,4 +1,4 @@
-"""GridFTP as a peer: files over several parallel TCP streams, as science moves them."""
+"""GridFTP as a baseline for file transfers over parallel TCP streams."""
 
 from __future__ import annotations
 
@@ -22,26 +22,22 @@ def version() -> str:
 
 
 def move(source: Path, target: Path, *, streams: int, timeout: float = 300.0) -> Move:
-    """Let a server on the loopback send *source* to a client that writes it to *target*, over
-    *streams* parallel connections, without encryption or checksums.
+    """Time an unencrypted GridFTP download over loopback with *streams* connections and no
+    checksums.
 
-    The server maps nobody to root: started by root it serves as ``nobody``, who must be able to
-    read *source*. The time is the client's whole life, connecting included; the bytes are compared
-    afterwards.
-
-    Raises:
-      BenchError: a program is missing, failed, took more than *timeout* seconds or changed bytes.
+    A server started by root runs as ``nobody``, which must be able to read *source*. The time
+    covers the whole client process. Raises BenchError on failure, timeout or a corrupt copy.
     """
     as_nobody = ["-anonymous-user", "nobody"] if os.geteuid() == 0 else []
     served = [program(*_SERVER), "-aa", *as_nobody, "-p", "0", "-c", os.devnull]
-    # -1: it ends after the one connection, so that its whole CPU time can be asked for.
+    # -1: exit after one connection, so that the total CPU time is available.
     served += ["-control-interface", "127.0.0.1", "-data-interface", "127.0.0.1"]
     served += ["-no-detach", "-1"]
     with Measured(served) as server:
         said = server.wait_output("\n", _START_SECONDS)
         port = re.search(r"listening at \S+:(\d+)", said)
         if port is None:
-            raise BenchError(f"the GridFTP server named no port: {said}")
+            raise BenchError(f"the GridFTP server did not report its port: {said}")
         copied = [program(*_CLIENT), "-p", str(streams), "-bs", str(_BLOCK_BYTES)]
         copied += [f"ftp://127.0.0.1:{port[1]}{source.resolve()}", f"file://{target.resolve()}"]
         with Measured(copied) as client:

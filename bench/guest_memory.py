@@ -1,4 +1,4 @@
-"""The memory of a small virtual machine that booted and did something: QEMU keeps it in a file."""
+"""Capture the RAM of a small VM that has booted and run a workload, as test data."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ from bench.log_text import log_text
 from bench.processes import Measured, program
 
 MEMORY_BYTES = 256 << 20
-"""Of the guest: as much as a data set is long on the fast links."""
+"""Guest RAM size; equals the data set size on the fast links."""
 KERNELS = (ROOT / ".lab/kernel/boot", Path("/boot"))
-"""Where ``make lab`` unpacks one, and where the machine's own stands."""
+"""Where ``make lab`` unpacks a kernel, and where the host's kernel is installed."""
 _READY = "the guest's memory is filled"
 _BOOT_SECONDS = 120.0
-"""An emulated processor on a busy machine needs a quarter of that."""
+"""An emulated vCPU on a busy host needs about a quarter of this."""
 _PIECE = 256 * 1024
 _LIBRARY_PIECES = 160
 _LOG_PIECES = 12
@@ -41,27 +41,22 @@ while :; do $bin sleep 1000; done
 
 
 def kernel_image(given: Path | None = None) -> Path:
-    """The kernel to boot: *given*, or the newest one that can be read.
-
-    Raises:
-      BenchError: there is none.
-    """
+    """Return *given* or the newest readable kernel, or raise BenchError."""
     if given is not None:
         if not os.access(given, os.R_OK):
-            raise BenchError(f"the kernel {given} cannot be read")
+            raise BenchError(f"cannot read kernel {given}")
         return given
     for folder in KERNELS:
         found = [path for path in sorted(folder.glob("vmlinuz-*")) if os.access(path, os.R_OK)]
         if found:
             return found[-1]
-    raise BenchError(f"no kernel in {KERNELS[0]} to boot a guest with (make lab, or --kernel FILE)")
+    raise BenchError(f"no guest kernel found in {KERNELS[0]}; run make lab or pass --kernel FILE")
 
 
 def write(path: Path, content: Iterator[bytes], kernel: Path | None = None) -> None:
-    """Boot a guest whose file system holds *content*, let it work, and leave its memory in *path*.
+    """Boot a guest whose file system holds *content*, run a workload, and save its RAM to *path*.
 
-    Raises:
-      BenchError: QEMU, a static busybox or a kernel is missing, or the guest did not come up.
+    Raises BenchError if QEMU, a static busybox or a kernel is missing, or the guest does not boot.
     """
     qemu = program("qemu-system-x86_64", "qemu-system-x86")
     busybox = Path(program("busybox", "busybox-static"))
@@ -81,12 +76,11 @@ def write(path: Path, content: Iterator[bytes], kernel: Path | None = None) -> N
                 if guest.ended(0.1) or time.monotonic() > give_up:
                     said = console.read_text(errors="replace") if console.exists() else ""
                     raise BenchError(
-                        f"the guest did not come up with {image}:\n{(guest.output() + said)[-2000:]}"
+                        f"the guest did not boot with {image}:\n{(guest.output() + said)[-2000:]}"
                     )
 
 
 def _file_system(busybox: Path, content: Iterator[bytes]) -> bytes:
-    """An initial file system in the kernel's format, uncompressed."""
     text = log_text(0)
     files = [
         ("bin", 0o40755, b""),
@@ -105,8 +99,7 @@ def _file_system(busybox: Path, content: Iterator[bytes]) -> bytes:
 
 
 def _entry(number: int, name: str, mode: int, data: bytes) -> bytes:
-    """One file of the "newc" archive that the kernel unpacks (its buffer-format.rst): thirteen
-    fields of eight hexadecimal digits, the name and the bytes, both up to a multiple of four."""
+    """Encode one file of a "newc" cpio archive, as in the kernel's buffer-format.rst."""
     links = 2 if mode & 0o40000 else 1
     fields = [number, mode, 0, 0, links, 0, len(data), 0, 0, 0, 0, len(name) + 1, 0]
     head = ("070701" + "".join(f"{field:08X}" for field in fields)).encode() + name.encode() + b"\0"
@@ -114,7 +107,7 @@ def _entry(number: int, name: str, mode: int, data: bytes) -> bytes:
 
 
 def available() -> bool:
-    """Whether what a guest needs is here; it may still fail to boot."""
+    """Return whether a kernel, QEMU and busybox are installed; the boot may still fail."""
     try:
         kernel_image()
     except BenchError:

@@ -1,4 +1,4 @@
-"""What every bench needs: fresh processes, percentiles, the machine's description."""
+"""Shared benchmark support: worker processes, percentiles and the host description."""
 
 from __future__ import annotations
 
@@ -19,12 +19,11 @@ Figures = dict[str, float]
 
 
 class BenchError(Exception):
-    """The measurement could not be made; the text says why."""
+    """A measurement failed or cannot run on this host."""
 
 
 def percentile(values: Sequence[float], share: float) -> float:
-    """The value below which *share* (0 to 1) of the sorted *values* lie, interpolated linearly
-    between the two nearest ranks (the definition NumPy and R-7 use)."""
+    """Return the *share* quantile (0 to 1), interpolated linearly as in NumPy and R-7."""
     if not values:
         raise ValueError("no values")
     ordered = sorted(values)
@@ -35,7 +34,7 @@ def percentile(values: Sequence[float], share: float) -> float:
 
 
 def percentiles(values: Sequence[float], digits: int = 6) -> Figures:
-    """p50, p95 and p99. With fewer than a hundred values p99 is little more than the worst."""
+    """Return p50, p95 and p99; with fewer than 100 values p99 is close to the maximum."""
     return {f"p{share}": round(percentile(values, share / 100), digits) for share in (50, 95, 99)}
 
 
@@ -45,10 +44,10 @@ def interleaved(
     warm_up: int = 2,
     progress: Callable[[int, int], None] | None = None,
 ) -> None:
-    """Call every subject *warm_up* + *runs* times in turn; the caller discards the warm-up's results.
+    """Call the subjects in turn for *warm_up* + *runs* rounds; the caller discards the warm-up.
 
-    The order turns around each round: whatever drifts (temperature, a neighbour, the page cache)
-    meets all subjects alike, and none profits from always coming second.
+    The order reverses each round, so that drift (temperature, other load, the page cache) affects
+    all subjects equally.
     """
     for number in range(warm_up + runs):
         ordered = subjects if number % 2 == 0 else list(reversed(subjects))
@@ -59,12 +58,10 @@ def interleaved(
 
 
 def child_environment(**variables: str) -> dict[str, str]:
-    """This process's environment without what would change the subject: settings of the node, a
-    service manager's socket, and switches that make Python slower than an installation is."""
+    """Return the environment without node, systemd, Python and coverage settings that skew results."""
     drop = ("NOVACRON_", "PYTHON", "NOTIFY_SOCKET", "WATCHDOG_", "COVERAGE_")
     kept = {name: value for name, value in os.environ.items() if not name.startswith(drop)}
-    # A Python that may not keep byte code compiles everything anew at each start; an installed one
-    # does not. Where the byte code goes is the caller's choice.
+    # Keep the caller's bytecode cache: without one, Python recompiles at every start.
     if "PYTHONPYCACHEPREFIX" in os.environ:
         kept["PYTHONPYCACHEPREFIX"] = os.environ["PYTHONPYCACHEPREFIX"]
     return kept | variables
@@ -75,11 +72,9 @@ def python(*arguments: str) -> list[str]:
 
 
 def run_worker(module: str, request: object, *, timeout: float) -> Any:
-    """Run ``python -m MODULE`` in a fresh process with *request* as JSON on its standard input, and
-    return the JSON it prints.
+    """Run ``python -m MODULE`` with *request* as JSON input, and return its JSON output.
 
-    Raises:
-      BenchError: it failed, printed something else, or took longer than *timeout* seconds.
+    Raises BenchError if the worker fails, prints invalid JSON or exceeds *timeout* seconds.
     """
     try:
         result = subprocess.run(
@@ -94,7 +89,7 @@ def run_worker(module: str, request: object, *, timeout: float) -> Any:
         )
         return json.loads(result.stdout)
     except subprocess.TimeoutExpired as exc:
-        raise BenchError(f"{module} took more than {timeout:.0f} s") from exc
+        raise BenchError(f"{module} timed out after {timeout:.0f} s") from exc
     except subprocess.CalledProcessError as exc:
         raise BenchError(f"{module} failed:\n{exc.stderr}") from exc
     except ValueError as exc:
@@ -102,7 +97,7 @@ def run_worker(module: str, request: object, *, timeout: float) -> Any:
 
 
 def environment() -> dict[str, Any]:
-    """What the figures were measured on and of."""
+    """Return the commit and host details to record with a benchmark's results."""
     return {
         "commit": _git("rev-parse", "HEAD"),
         "modified": bool(_git("status", "--porcelain", "--untracked-files=no")),
@@ -137,6 +132,6 @@ def _cpu_model() -> str:
 
 
 def say(words: str) -> None:
-    """Progress, on standard error: standard output is the result's."""
+    """Write progress to standard error, leaving standard output for the results."""
     sys.stderr.write(words)
     sys.stderr.flush()

@@ -1,5 +1,4 @@
-"""What encoding is worth: an adaptive node against each codec alone and against `zstd --adapt`, on data
-and links of several kinds."""
+"""Benchmark adaptive encoding against fixed codecs and `zstd --adapt`, by data set and link."""
 
 from __future__ import annotations
 
@@ -23,32 +22,28 @@ from novacron._native import hde
 
 _PEER = "zstd_adapt"
 _TIMEOUT = 120.0
-"""Seconds for one transfer: many times what the slowest one takes."""
+"""Per transfer; many times the duration of the slowest."""
 _CELL_SECONDS = 6.0
-"""What a cell may take beyond its least number of rounds, since short transfers vary the most."""
+"""Time budget that allows a cell extra rounds, because short transfers vary the most."""
 _MOST_ROUNDS = 15
 _MOST_CELL_SECONDS = 45.0
-"""Nor may it take more than this for its least number: a busy machine would need an hour."""
+"""Caps even a cell's minimum rounds; a busy host would otherwise need an hour."""
 _FIXED_NAMES = tuple(way.name for way in FIXED)
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument(
-        "--data", help=f"data sets with commas between them (default: {','.join(NAMES)})"
-    )
+    parser.add_argument("--data", help=f"comma-separated data sets (default: {','.join(NAMES)})")
     parser.add_argument("--links", default=",".join(SHORT), help="links (default: %(default)s)")
     parser.add_argument(
-        "--rounds", type=int, help="rounds measured in each cell (default: by link and duration)"
+        "--rounds", type=int, help="rounds per data set and link (default: by link and duration)"
+    )
+    parser.add_argument("--size", help="data set size in bytes, such as 64M (default: by link)")
+    parser.add_argument("--seed", type=int, default=1, help="random seed for the data (default: 1)")
+    parser.add_argument(
+        "--no-micro", action="store_true", help="skip the single-core codec benchmarks"
     )
     parser.add_argument(
-        "--size", help="bytes of each data set on each link, such as 64M (default: by link)"
-    )
-    parser.add_argument("--seed", type=int, default=1, help="of the data (default: 1)")
-    parser.add_argument(
-        "--no-micro", action="store_true", help="leave out what one core encodes, without a link"
-    )
-    parser.add_argument(
-        "--kernel", type=Path, help="to boot the guest whose memory is moved (default: .lab's)"
+        "--kernel", type=Path, help="guest kernel for the RAM data sets (default: from .lab)"
     )
 
 
@@ -83,7 +78,7 @@ def measure(args: argparse.Namespace) -> dict[str, Any]:
                 maker.discard(data)
     say("\n")
     if not cells:
-        raise BenchError("nothing could be measured: " + "; ".join(one["why"] for one in left_out))
+        raise BenchError("all measurements failed: " + "; ".join(one["why"] for one in left_out))
     return {"cells": cells, **summary(cells), "left_out": left_out} | {
         "micro": None if args.no_micro else _micro(left_out),
         "seed": args.seed,
@@ -94,7 +89,7 @@ def measure(args: argparse.Namespace) -> dict[str, Any]:
 
 
 def _micro(left_out: list[dict[str, str]]) -> dict[str, Any] | None:
-    """What one core encodes, without a link; None where that could not be measured."""
+    """Measure single-core encoding rates, or record the failure and return None."""
     say("\none core ")
     try:
         return hde_micro.measure()
@@ -109,12 +104,12 @@ def _names(words: str | None) -> tuple[str, ...]:
     found = tuple(word.strip() for word in words.split(","))
     unknown = [name for name in found if name not in NAMES]
     if unknown:
-        raise BenchError(f"{unknown[0]!r} is none of the data sets {', '.join(NAMES)}")
+        raise BenchError(f"unknown data set {unknown[0]!r}: expected one of {', '.join(NAMES)}")
     return found
 
 
 class _Links:
-    """Made once and kept: most data sets are the same on several links."""
+    """Links that are opened once and reused for every data set."""
 
     def __init__(self, stack: contextlib.ExitStack, left_out: list[dict[str, str]]) -> None:
         self._stack = stack
@@ -135,7 +130,7 @@ class _Links:
 
 
 def cell(ends: Ends, data: Dataset, target: Path, rounds: int | None) -> dict[str, Any]:
-    """One data set over one link in every way, in turn; a way that failed has null for seconds."""
+    """Time one data set over one link with every encoding; a failed encoding's time is None."""
     kind = ends.place.kind
     moved: dict[str, list[Moved]] = {}
     errors: dict[str, str] = {}
@@ -173,7 +168,7 @@ def cell(ends: Ends, data: Dataset, target: Path, rounds: int | None) -> dict[st
 
 
 def rounds_of(kind: LinkKind, wanted: int | None, round_seconds: float) -> int:
-    """How often a cell is measured whose first round took *round_seconds*."""
+    """Return how many rounds to measure, given that the first took *round_seconds*."""
     if wanted is not None:
         return wanted
     seconds = max(round_seconds, 1e-3)
@@ -182,7 +177,7 @@ def rounds_of(kind: LinkKind, wanted: int | None, round_seconds: float) -> int:
 
 
 def figures(data: Dataset, moved: dict[str, list[Moved]], errors: dict[str, str]) -> dict[str, Any]:
-    """What stands in the result for a cell."""
+    """Return the results for one data set on one link."""
     seconds = {name: percentile([one.seconds for one in runs], 0.5) for name, runs in moved.items()}
     fixed = {name: seconds[name] for name in _FIXED_NAMES if name in seconds}
     best = min(fixed, key=lambda name: fixed[name]) if fixed else None
@@ -234,7 +229,7 @@ def _rounded(value: float | None) -> float | None:
 
 
 def summary(cells: Sequence[dict[str, Any]]) -> dict[str, Any]:
-    """What stands at the top; null where no cell has it."""
+    """Return the headline results, with None for those that were not measured."""
     to_best = [(one["ratio_to_best"], one) for one in cells if one["ratio_to_best"] is not None]
     worst, where = min(to_best, key=lambda pair: pair[0], default=(None, None))
     phases = [one for one in cells if one["data"] == "phases"]
@@ -267,7 +262,7 @@ def geomean(values: Sequence[float]) -> float | None:
 def as_text(result: dict[str, Any]) -> str:
     names = ["adaptive", *_FIXED_NAMES, _PEER]
     lines = [
-        "seconds until everything was there and checked, medians; MiB on the wire is of adaptive",
+        "median seconds to transfer and verify; wire: MiB sent with adaptive encoding",
         "",
         f"{'data':<13}{'link':<12}{'MiB':>5} |"
         + "".join(f"{name:>11}" for name in names)
@@ -292,7 +287,7 @@ def as_text(result: dict[str, Any]) -> str:
     if result["micro"] is not None:
         lines += ["", hde_micro.as_text(result["micro"])]
     for one in result["left_out"]:
-        lines.append(f"left out: {one['data'] or 'everything'}, {one['link']}: {one['why']}")
+        lines.append(f"skipped:{one['data'] or 'everything'}, {one['link']}: {one['why']}")
     return "\n".join(lines)
 
 

@@ -1,7 +1,6 @@
-"""What the encoding bench moves: made anew for each run of it, the same for the same seed.
+"""Data sets for the encoding benchmark, regenerated for each run from a seed.
 
-`libraries` are blocks of this machine's shared libraries, so that they are the same only where those
-are; a guest's memory is never twice the same (`bench.guest_memory`).
+`libraries` depends on the host's shared libraries, and guest RAM differs on every run.
 """
 
 from __future__ import annotations
@@ -39,16 +38,16 @@ NAMES = (
     "phases",
 )
 _PIECE = 256 * 1024
-"""Of one library at a time: as much of one as memory has in a row, and so short that a sample of a few
-MiB has many of them."""
+"""Read from one library at a time: a typical run in RAM, and small enough to mix within a few MiB.
+"""
 _SAMPLE = 64 * 1024
-"""Of a guest's memory, which has some MiB of zeros and some of libraries in a row."""
+"""Size of each guest RAM sample; RAM has runs of zeros and libraries several MiB long."""
 _EXTENT = MIB
 _SPARSE_SHARE = 4
-"""One extent in so many of `sparse` holds something; the others are holes."""
+"""One in this many extents of `sparse` holds data; the rest are holes."""
 _MASKS = 4
-"""Different MiB of changed words, in turn: each chunk is coded alone, and for who looks farther back the
-same change of other content is no repetition."""
+"""Number of 1 MiB XOR masks used in rotation. Reuse does not help a codec: chunks are encoded
+separately, and the same mask over different content gives different bytes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,14 +56,14 @@ class Dataset:
     size: int
     source: Path
     base: Path | None = None
-    """What the receiving end holds already, of the same size."""
+    """The version that the receiver already has, of the same size."""
     sparse: bool = False
     """Sent with its holes."""
     note: str = ""
 
 
 class DataMaker:
-    """Makes data sets into one directory, which the caller removes."""
+    """Generates data sets in one directory, which the caller removes."""
 
     def __init__(self, directory: Path, seed: int = 1, kernel: Path | None = None) -> None:
         self._directory = directory
@@ -73,15 +72,13 @@ class DataMaker:
         self._memory: Path | None = None
 
     def make(self, name: str, size: int) -> Dataset:
-        """The data set *name* of *size* bytes, or of what there is of a guest's memory.
-
-        Raises:
-          BenchError: it cannot be made here; the text says why.
-        """
+        """Generate data set *name* of *size* bytes (at most the guest's RAM), or raise BenchError."""
         if name not in NAMES:
-            raise BenchError(f"there is no data set {name!r}: {', '.join(NAMES)}")
+            raise BenchError(f"unknown data set {name!r}: expected one of {', '.join(NAMES)}")
         if size % MIB or size < len(PHASES) * MIB:
-            raise BenchError(f"data sets are whole MiB, at least {len(PHASES)}, not {size} bytes")
+            raise BenchError(
+                f"data set size must be a whole number of MiB, at least {len(PHASES)}, not {size} bytes"
+            )
         folder = Path(tempfile.mkdtemp(prefix=f"{name}-", dir=self._directory))
         try:
             return self._made(name, size, folder)
@@ -121,7 +118,7 @@ class DataMaker:
         return Dataset(name, size, source)
 
     def _sample(self, path: Path, size: int) -> int:
-        """Pieces of the guest's memory, as far from each other as they can be; how many bytes."""
+        """Write evenly spaced samples of guest RAM to *path*, and return the bytes written."""
         if self._memory is None:
             memory = self._directory / "memory"
             guest_memory.write(memory, BLOCKS["libraries"](self._seed), self._kernel)
@@ -146,11 +143,7 @@ def _fill(file: BinaryIO, size: int, blocks: Iterator[bytes]) -> None:
 
 
 def library_blocks(seed: int) -> Iterator[bytes]:
-    """Blocks of the machine's shared libraries in an order of *seed*, each once; then from the start.
-
-    Raises:
-      BenchError: there is no library.
-    """
+    """Yield shuffled blocks of the host's shared libraries forever; raise BenchError if none."""
     found: list[tuple[str, int]] = []
     for root in LIBRARIES:
         for folder, _, names in os.walk(root):
@@ -189,7 +182,7 @@ BLOCKS: dict[str, Callable[[int], Iterator[bytes]]] = {
 
 
 def write_sparse(path: Path, size: int, seed: int) -> None:
-    """Holes, and one MiB in four with something in it, the first of each four or a later one."""
+    """Write a sparse file with one randomly placed MiB of data in every four."""
     blocks, places = library_blocks(seed), random.Random(f"sparse {seed}")
     with path.open("wb") as file:
         for begin in range(0, size, _SPARSE_SHARE * _EXTENT):
@@ -201,8 +194,7 @@ def write_sparse(path: Path, size: int, seed: int) -> None:
 
 
 def write_dirty(path: Path, base: Path, words: int, seed: int) -> None:
-    """*base* with *words* different words of each page changed, to anything else: what a guest wrote
-    between two rounds, at its least compressible."""
+    """Copy *base* with *words* words per page randomized, as incompressible guest writes."""
     masks = [_mask(random.Random(f"dirty {words} {seed} {n}"), words) for n in range(_MASKS)]
     with base.open("rb") as before, path.open("wb") as after:
         for mask in itertools.cycle(masks):

@@ -1,4 +1,4 @@
-"""Where the encoding bench moves its data: two namespaces with a rate between them, or the loopback."""
+"""Links for the encoding benchmark: two rate-limited network namespaces, or loopback."""
 
 from __future__ import annotations
 
@@ -12,25 +12,25 @@ from bench.lab.relay import wan
 
 MIB = 1 << 20
 _DELAY_MS = 1.0
-"""One way. The relay, which makes it, costs a tenth of a core at 10 Mbit/s and a third at 100; at a
-gigabit it would take the core that is to encode, so that a cable with a cap is used there."""
+"""One-way delay, added by the relay. The relay costs 0.1 core at 10 Mbit/s and 0.3 at 100; at 1
+Gbit/s it would starve the encoder, so that link is a shaped veth pair."""
 _QUEUE_SECONDS = 0.02
-"""Of the cap's queue at a gigabit."""
+"""Queue depth of the shaped 1 Gbit/s link."""
 
 
 @dataclass(frozen=True, slots=True)
 class LinkKind:
     name: str
     rate_bps: float | None
-    """None: what the loopback takes."""
+    """None means unlimited loopback."""
     size: int
-    """Bytes of a data set, so that sending it as it is takes some seconds at most."""
+    """Data set size in bytes, chosen so that an unencoded transfer takes a few seconds at most."""
     phases_size: int
     delay_ms: float = 0.0
     streams: int = 4
-    """What a node starts with in a datacenter, and for the loopback."""
+    """A node's initial stream count for this kind of link."""
     rounds: int = 1
-    """At least so many, as chance has its part: little where the rate alone decides."""
+    """Minimum rounds; rate-limited links vary little and need few."""
 
 
 KINDS = (
@@ -40,12 +40,11 @@ KINDS = (
     LinkKind("loopback", None, 256 * MIB, 1024 * MIB, streams=1, rounds=5),
 )
 SHORT = {"10m": KINDS[0], "100m": KINDS[1], "1g": KINDS[2], "loopback": KINDS[3]}
-"""As an option names them."""
 
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """A link that stands: the receiver's address, and where both ends live; None is here."""
+    """An open link: the receiver's address and each end's namespace (None: the current one)."""
 
     kind: LinkKind
     host: str = "127.0.0.1"
@@ -58,18 +57,14 @@ class Place:
 
 @contextlib.contextmanager
 def within(end: Namespace | None) -> Iterator[None]:
-    """Sockets made in the block belong to *end*."""
+    """Create the block's sockets in the network namespace *end*."""
     with contextlib.nullcontext() if end is None else end.entered():
         yield
 
 
 @contextlib.contextmanager
 def standing(kind: LinkKind) -> Iterator[Place]:
-    """A link of *kind*, gone at the end of the block.
-
-    Raises:
-      BenchError: this process may not make one, or lacks what it needs; the text says what.
-    """
+    """Set up a link of *kind* for the block; raise BenchError if privileges or tools are missing."""
     if kind.rate_bps is None:
         yield Place(kind)
         return
@@ -96,15 +91,11 @@ def _cable(stack: contextlib.ExitStack, kind: LinkKind) -> Place:
 
 
 def parse_kinds(words: str) -> tuple[LinkKind, ...]:
-    """``10m,1g`` and so on.
-
-    Raises:
-      BenchError: it names another one.
-    """
+    """Parse comma-separated link names such as ``10m,1g``, or raise BenchError."""
     found = []
     for word in words.split(","):
         kind = SHORT.get(word.strip().lower())
         if kind is None:
-            raise BenchError(f"{word!r} is none of the links {', '.join(SHORT)}")
+            raise BenchError(f"unknown link {word!r}: expected one of {', '.join(SHORT)}")
         found.append(kind)
     return tuple(found)

@@ -1,4 +1,4 @@
-"""What one core encodes: zeros, differences, ends of blocks, lz4 and zstd, in GB of content a second.
+"""Single-core throughput of zero detection, delta encoding, chunking, lz4 and zstd, in GB/s.
 
 ``python -m bench.hde_micro [--json]``, and a part of ``python -m bench hde``.
 """
@@ -21,17 +21,16 @@ from novacron._native.ffi import Pointer, native
 
 MIB = 1024 * 1024
 SIZES = {"cache": 256 * 1024, "memory": 64 * MIB}
-"""Of the buffers: what stays in the second cache of a core, and what comes from memory."""
+"""One size fits in a core's L2 cache; the other must be read from RAM."""
 CHUNK_BYTES = MIB
 PAGE_BYTES = 4096
 WORDS = (0, 1, 8, 64, 256)
-"""Words of eight bytes written over in each page."""
+"""Numbers of 8-byte words overwritten per page."""
 CODED_BYTES = 4 * MIB
 LEVELS = (("lz4", 1), ("zstd", -5), ("zstd", 1), ("zstd", 3), ("zstd", 6), ("zstd", 9))
 BLOCKS = hde.BlockSizes(16 * 1024, 64 * 1024, 256 * 1024)
 _WARM_UP = 1
-# Long against the clock's resolution and the cost of a call through cffi, short against a scheduler's
-# patience: what is interrupted is at most one of the rounds.
+# Long enough to hide clock and cffi overhead, short enough that preemption hits one round at most.
 _ROUND_NS = 20_000_000
 
 
@@ -46,7 +45,7 @@ class Codec:
     def encode(
         self, name: str, content: bytes, *, level: int = 3, capacity: int | None = None
     ) -> bytes | None:
-        """None where it takes more than *capacity* bytes; by default, where it does not shrink."""
+        """Compress *content*; return None if it exceeds *capacity* or, by default, does not shrink."""
         c, number = self._c, hde.CODECS.index(name)
         out = bytearray(max(len(content) - 1, 0) if capacity is None else capacity)
         buffers = content, len(content), c.ffi.from_buffer(out), len(out)
@@ -63,7 +62,7 @@ class Codec:
 
 
 class _Buffers:
-    """Memory that stays, and what is called on each chunk of it."""
+    """Owns the buffers of one measurement and splits them into chunks."""
 
     def __init__(self, size: int) -> None:
         loaded = native()
@@ -77,22 +76,21 @@ class _Buffers:
     def take(self, content: bytes | None = None, size: int | None = None) -> Pointer:
         memory = bytearray(size or self.size)
         if content is None:
-            content = b"\1"  # touched, so that no page is missing when the clock runs
+            content = b"\1"  # prefault, so that no page fault is timed
         whole = content * (len(memory) // len(content) + 1)
         memory[:] = whole[: len(memory)]
         self.memory.append(memory)
         return self.ffi.from_buffer("uint8_t[]", memory)
 
     def chunks(self, *pointers: Pointer) -> list[tuple[Pointer, ...]]:
-        """The pointers of each chunk: made before the clock runs."""
+        """Return the pointers to each chunk, computed before timing starts."""
         return [
             tuple(pointer + at for pointer in pointers) for at in range(0, self.size, self.chunk)
         ]
 
 
 class _Subject:
-    """One thing that is measured, over and over again for a round. What *once* has pointers to is
-    *kept* meanwhile: a pointer into a buffer does not keep it alive."""
+    """An operation timed in a loop; *kept* keeps alive the buffers that *once* points into."""
 
     def __init__(self, size: int, once: Callable[[], object], kept: object = None) -> None:
         self._size = size
@@ -132,7 +130,7 @@ def _zeros(buffers: _Buffers) -> _Subject:
     def once() -> None:
         for chunk in chunks:
             if not lib.nc_is_zero(chunk, size):
-                raise BenchError("zeros are not seen")
+                raise BenchError("zero detection missed an all-zero chunk")
 
     return _Subject(buffers.size, once, buffers)
 
@@ -164,10 +162,10 @@ def _ends(buffers: _Buffers) -> _Subject:
 
 
 def _differences(buffers: _Buffers, words: int) -> tuple[_Subject, _Subject, float]:
-    """Encoding and decoding, and how many times smaller the difference is."""
+    """Return the delta encoding and decoding benchmarks, and the compression ratio."""
     lib, size, error = buffers.lib, buffers.chunk, buffers.error
     generator = random.Random(words)
-    # Of 16 MiB at least: a shorter pattern is learned by the processor's predictor of branches.
+    # Up to 16 MiB: the CPU's branch predictor learns a shorter pattern.
     old = generator.randbytes(min(buffers.size, 16 * MIB))
     new = _written_over(old, words, generator)
     capacity = size + lib.NC_DELTA_SPARE
@@ -187,7 +185,7 @@ def _differences(buffers: _Buffers, words: int) -> tuple[_Subject, _Subject, flo
     def decode() -> None:
         for (_, base), (stream, made) in zip(chunks, streams, strict=True):
             if lib.nc_delta_decode(stream, made, base, target, size, error):
-                raise BenchError("a difference is refused")
+                raise BenchError("cannot decode a delta")
 
     encoder = _Subject(buffers.size, encode, buffers)
     decoder = _Subject(buffers.size, decode, buffers)
@@ -195,14 +193,14 @@ def _differences(buffers: _Buffers, words: int) -> tuple[_Subject, _Subject, flo
 
 
 def _sources() -> bytes:
-    """The standard library's modules: text that compresses as such text does."""
+    """Return the standard library's source code as a sample of compressible text."""
     found = bytearray()
     for path in sorted(Path(sysconfig.get_path("stdlib")).glob("*.py")):
         found += path.read_bytes()
         if len(found) >= CODED_BYTES:
             return bytes(found[:CODED_BYTES])
     if not found:
-        raise BenchError("the standard library's modules are not there as files")
+        raise BenchError("the standard library's source files are not installed")
     return bytes(found) * (CODED_BYTES // len(found) + 1)
 
 
@@ -241,15 +239,13 @@ def _prepared(codec: Codec) -> Iterator[tuple[str, str, _Subject, float | None]]
 
 
 def measure(rounds: int = 5) -> dict[str, Any]:
-    """Rates in GB (10^9 bytes) of content a second of the thread's CPU time, medians of *rounds*.
+    """Measure median encoding rates in GB (10^9 bytes) of content per second of thread CPU time.
 
-    ``cache`` and ``memory`` are where buffers of 256 KiB and 64 MiB lie; ``text`` and ``noise`` what
-    the codecs encode, 4 MiB in chunks of 1. ``ratio`` is content for each byte that it becomes. The
-    places that differ in ``cache`` are so few that the processor's predictor of branches learns them:
-    what new content takes is in ``memory``.
+    ``cache`` and ``memory`` use 256 KiB and 64 MiB buffers; ``text`` and ``noise`` are 4 MiB codec
+    inputs in 1 MiB chunks. ``ratio`` is the compression ratio. The branch predictor learns the few
+    changes in ``cache``, so ``memory`` shows the rate for new content.
 
-    Raises:
-      BenchError: a codec's library is missing, or *rounds* is less than 1.
+    Raises BenchError if a codec's library is missing or *rounds* is less than 1.
     """
     if rounds < 1:
         raise BenchError("--rounds must be at least 1")
@@ -260,7 +256,7 @@ def measure(rounds: int = 5) -> dict[str, Any]:
         "versions": {name: hde.version(name) for name in hde.CODECS[1:]},
         "rates": {},
     }
-    # One subject after the other, not in turn: 64 MiB each would be a gigabyte and more at once.
+    # Not interleaved: holding every subject's 64 MiB buffers at once would take over 1 GB.
     for name, where, subject, ratio in _prepared(Codec()):
         interleaved([subject], rounds, warm_up=_WARM_UP)
         figures = subject.figures()
@@ -294,7 +290,7 @@ def main(arguments: list[str] | None = None) -> int:
     parser = argparse.ArgumentParser(
         prog="python -m bench.hde_micro", description=__doc__, allow_abbrev=False
     )
-    parser.add_argument("--json", action="store_true", help="one JSON object, nothing else")
+    parser.add_argument("--json", action="store_true", help="print only the JSON result")
     parser.add_argument("--rounds", type=int, default=5, help="rounds measured (default: 5)")
     args = parser.parse_args(arguments)
     try:
