@@ -141,10 +141,7 @@ def _rows(
 
 
 def medians(rounds: Sequence[dict[str, Any]]) -> dict[str, Any]:
-    """Merge successful rounds into one row: the median of numbers, otherwise the last value.
-
-    If every round failed, return the last error.
-    """
+    """Merge successful rounds (median of numbers, else last value), or return the last error."""
     good = [one for one in rounds if "error" not in one]
     if not good:
         return dict(rounds[-1])

@@ -122,11 +122,7 @@ class RoundTrips:
         self._congestion = str(measured[0]["congestion"])
 
     def figures(self, first: int) -> dict[str, Any]:
-        """Return RTT statistics from sample *first* on; the minimum RTT covers all samples.
-
-        Raises:
-          BenchError: There are no samples.
-        """
+        """Return RTT statistics from sample *first* on, or raise BenchError if there are none."""
         smoothed = self._smoothed_us[first:]
         if not smoothed or self._least_us is None:
             raise BenchError("the node reported no round-trip time")
@@ -162,10 +158,7 @@ def _watch(node: LabNode, trips: RoundTrips, seconds: float) -> None:
 def two_transfers(
     bottleneck: Bottleneck, fairness: str, streams: tuple[int, int]
 ) -> dict[str, Any]:
-    """Measure how two staggered transfers between separate node pairs share the path.
-
-    *streams* gives each transfer's fixed stream count, or 0 for adaptive.
-    """
+    """Measure how two staggered transfers share the path; a stream count of 0 is adaptive."""
     with bottleneck.path() as path, contextlib.ExitStack() as stack:
         sites: list[Site] = []
         for number, count in enumerate(streams):
@@ -275,10 +268,7 @@ def halved(bottleneck: Bottleneck, acp: str) -> dict[str, Any]:
 
 
 def settled(moments: Sequence[tuple[float, float]], limit: float, hold: float) -> float | None:
-    """Return the first time from which a value stays within *limit* for *hold* seconds, or None.
-
-    *moments* are (seconds, value) pairs in order.
-    """
+    """Return when the (time, value) samples first stay within *limit* for *hold* s, or None."""
     since: float | None = None
     for at, value in moments:
         if value > limit:

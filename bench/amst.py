@@ -195,10 +195,7 @@ class _Measurement:
         return percentile(seconds, 0.5) / (self.size / GIB)
 
     def v1(self, rounds: int) -> tuple[float | None, str]:
-        """Measure protocol v1 in Gbit/s, or return the reason for skipping it.
-
-        It is one TLS stream in Python, so congestion control is not its limit.
-        """
+        """Measure protocol v1 (one TLS stream in Python) in Gbit/s, or return why it was skipped."""
         if importlib.util.find_spec("novacron.dwcp.amst.links.v1.link") is None:
             return None, "novacron.dwcp.amst.links.v1.link does not exist"
         say("\nv1 ")

@@ -76,10 +76,7 @@ class Transfer:
 
 
 class Worker:
-    """A child process that serves JSON requests, as :mod:`bench.amst_worker` does.
-
-    Leaving the context kills the process.
-    """
+    """A context manager for a child process that serves JSON requests; exit kills the process."""
 
     def __init__(
         self, name: str, prefix: Sequence[str] = (), module: str = "bench.amst_worker"

@@ -308,10 +308,7 @@ def _goodput(moments: Sequence[tuple[float, int]]) -> float:
 
 
 def seconds_to(moments: Sequence[tuple[float, int]], mbps: float) -> float | None:
-    """Return when the half-second goodput first reached *mbps*, or None if it never did.
-
-    *moments* are (seconds, cumulative bytes) pairs.
-    """
+    """Return when the (time, total bytes) samples first reach *mbps* over 0.5 s, or None."""
     for at, count in moments:
         before = [moment for moment in moments if moment[0] <= at - _WINDOW_SECONDS]
         if before and (count - before[-1][1]) * 8 / 1e6 / (at - before[-1][0]) >= mbps:
