@@ -1,4 +1,4 @@
-"""Two processes that stand for one link of the encoding bench, and what one transfer took."""
+"""The sender and receiver processes of the encoding benchmark, and a transfer's result."""
 
 from __future__ import annotations
 
@@ -19,20 +19,20 @@ _MODULE = "bench.hde_worker"
 
 @dataclass(frozen=True, slots=True)
 class Way:
-    """How a data set is encoded."""
+    """The codec settings with which a data set is sent."""
 
     name: str
     codec: str
-    """``auto`` is what a node does by default; the others are the only codec tried."""
+    """``auto`` is the node's default; any other value forces that codec."""
     level: int = 1
     uses_base: bool = True
-    """Where the receiver holds one."""
+    """Whether to encode against the receiver's base, if there is one."""
 
 
 ADAPTIVE = Way("adaptive", "auto")
 FIXED = (Way("raw", "raw"), Way("lz4", "lz4"), Way("zstd1", "zstd", 1), Way("zstd3", "zstd", 3))
 ALONE = Way("zstd1_alone", "zstd", 1, uses_base=False)
-"""Of data with a base: as if there was none."""
+"""Ignores the data set's base."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,19 +40,19 @@ class Moved:
     seconds: float
     """From the start of sending until everything was checked, written and acknowledged."""
     wire_bytes: int
-    """What TCP carried to the receiver, without its own headers."""
+    """TCP payload delivered to the receiver."""
     cpu_seconds: float
-    """Of both ends, user and system."""
+    """User and system time of both processes."""
     coding: dict[str, Any] | None = None
 
 
 class Ends:
-    """The two processes at the ends of *place*; made by :func:`paired`, used from one thread."""
+    """A sender and a receiver process at the ends of *place*. Not thread-safe."""
 
     def __init__(self, place: Place) -> None:
         self.place = place
         self.congestion = ""
-        """What the sender's connections used the last time."""
+        """The congestion control algorithm of the sender's last connections."""
         self._stack = contextlib.ExitStack()
         self._start()
 
@@ -72,23 +72,24 @@ class Ends:
             codecs = self._sender.answer(START_TIMEOUT)["codecs"]
             missing = {way.codec for way in FIXED} - set(codecs)
             if missing:
-                raise BenchError(f"the library of {', '.join(sorted(missing))} is missing here")
+                raise BenchError(f"codec library is not installed: {', '.join(sorted(missing))}")
             self._stack = stack.pop_all()
 
     def close(self) -> None:
         self._stack.close()
 
     def reset(self) -> None:
-        """After a failure: two fresh processes."""
+        """Restart both processes, e.g. after a failure."""
         self._stack.close()
         self._start()
 
     def move(self, data: Dataset, way: Way, target: Path, timeout: float) -> Moved:
-        """Over a new link, whose connections are made before the clock starts, into a new file; then
-        compare what arrived.
+        """Send *data* over a new link to the new file *target*, and verify the copy.
+
+        Connection setup is not timed.
 
         Raises:
-          BenchError: it failed, took more than *timeout* seconds, or changed bytes.
+          BenchError: the transfer failed, timed out or corrupted the data.
         """
         keys: dict[str, Any] = {"link": secrets.token_hex(16), "secret": secrets.token_hex(32)}
         base = str(data.base) if data.base is not None and way.uses_base else None
@@ -115,7 +116,7 @@ class Ends:
         sender.do("close")
         receiver.do("close")
         if not same:
-            raise BenchError(f"{way.name} changed bytes of {data.name}")
+            raise BenchError(f"{way.name} corrupted {data.name}")
         return Moved(
             max(sent["ended"], received["ended"]) - sent["began"],
             sent["wire_bytes"],
@@ -129,7 +130,7 @@ def paired(place: Place) -> Iterator[Ends]:
     """Two fresh processes at the ends of *place*, killed at the end of the block.
 
     Raises:
-      BenchError: one did not start.
+      BenchError: a process did not start.
     """
     ends = Ends(place)
     try:

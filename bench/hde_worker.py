@@ -1,6 +1,7 @@
-"""One end of the encoding bench, steered like :mod:`bench.amst_worker`. It outlives a transfer, whose
-link is a new one each time: what an earlier one learned of path and content is forgotten, and the
-start of a Python process, which takes longer than many transfers, is not in the way.
+"""The sender or receiver of the encoding benchmark, controlled like :mod:`bench.amst_worker`.
+
+The process is reused, because starting Python takes longer than many transfers. Each transfer gets
+a new link, so nothing learned about path or content carries over.
 """
 
 from __future__ import annotations
@@ -27,14 +28,14 @@ _NUMBER = 1
 _BASE = 1
 _CONTEXT = bytes(32)
 _PATIENCE = 30.0
-"""Seconds to connect, and to abort what is still moving: neither is a measurement."""
+"""For connecting and for aborting a transfer; neither is measured."""
 _COMPARED_BYTES = 1 << 20
 
 Answer = dict[str, Any]
 
 
 class Worker:
-    """Its methods are the requests; each returns what is to be answered."""
+    """The request handlers: each public method is a request and returns the response."""
 
     def __init__(self, nursery: trio.Nursery) -> None:
         self._nursery = nursery
@@ -66,7 +67,7 @@ class Worker:
         )
 
     async def link(self, link: str, secret: str) -> Answer:
-        """A new link, after the last one was closed."""
+        """Open a new link; the previous one must be closed."""
         assert self._link is None
         self._link = self._engine.open_link(
             peer="bench",
@@ -90,7 +91,7 @@ class Worker:
             pass
 
     async def connect(self, port: int, streams: int) -> Answer:
-        """The sender's: *streams* connections that are proven at both ends."""
+        """Open *streams* authenticated connections from the sender to the receiver."""
         assert self._link is not None
         link = self._link
         with trio.fail_after(_PATIENCE):
@@ -100,7 +101,7 @@ class Worker:
         return {"congestion": "" if choice is None else choice.got}
 
     async def expect(self, path: str, size: int, base: str | None) -> Answer:
-        """The receiver's, before the sender's ``send``: into a new file, as a node receives one."""
+        """Prepare to receive into the new file *path*; call before the sender's ``send``."""
         assert self._link is not None
         self._path = path
         target = self._open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL)
@@ -116,7 +117,7 @@ class Worker:
         return {}
 
     async def finish(self, within: float) -> Answer:
-        """Wait until everything is written."""
+        """Wait until the receiver has written all data."""
         assert self._moving is not None
         with trio.fail_after(within):
             await self._moving.wait()
@@ -132,8 +133,7 @@ class Worker:
         level: int,
         within: float,
     ) -> Answer:
-        """Send everything, and wait until it was acknowledged. *codec* ``auto`` is a node's default
-        setting."""
+        """Send the file and wait for the acknowledgement; *codec* ``auto`` is the node's default."""
         assert self._link is not None
         source = self._open(path, os.O_RDONLY)
         held = None if base is None else Base(_BASE, fd=self._open(base, os.O_RDONLY))
@@ -161,13 +161,13 @@ class Worker:
         return descriptor
 
     async def compare(self, path: str) -> Answer:
-        """Whether what was received is what is in *path*, byte for byte. The file is gone then."""
+        """Compare the received file with *path* byte for byte, then delete the received file."""
         same = await trio.to_thread.run_sync(same_bytes, self._path, path)
         os.unlink(self._path)
         return {"same": same}
 
     async def close(self) -> Answer:
-        """The link and what moved on it, whether or not that arrived."""
+        """Close the link and its files, aborting any unfinished transfer."""
         with trio.fail_after(_PATIENCE):
             if self._moving is not None:
                 await self._moving.aclose()

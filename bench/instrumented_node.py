@@ -1,7 +1,7 @@
-"""``python -m bench.instrumented_node MODULE:CLASS FILE …``: a node with one of Trio's instruments.
+"""Run a node with a Trio instrument: ``python -m bench.instrumented_node MODULE:CLASS FILE …``.
 
-CLASS is made with FILE, where it leaves what it finds. The rest of the line is what
-``python -m novacron.boot`` takes, and what runs is what that runs.
+CLASS is constructed with FILE, to which it writes its results. The remaining arguments go to
+``novacron.boot``, which runs unchanged.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""iperf3 as a peer: what one maintained program gets through TCP, memory to memory."""
+"""iperf3 as a baseline for memory-to-memory TCP throughput."""
 
 from __future__ import annotations
 
@@ -11,26 +11,25 @@ from bench.processes import GIB, Measured, first_line, free_port, program
 
 _START_SECONDS = 120.0
 _MOST_STREAMS = 128
-"""iperf3's own limit (MAX_STREAMS); above it, it prints its manual."""
+"""iperf3's own limit; above it, iperf3 prints its usage text."""
 
 
 @dataclass(frozen=True, slots=True)
 class Throughput:
     gbps: float
-    """10^9 bits of payload a second, as the receiver counted them."""
+    """Payload rate in Gbit/s, measured by the receiver."""
     received_bytes: int
-    """Until the sender stopped: what was still under way then is not in it."""
+    """Excludes data still in flight when the sender stopped."""
     seconds: float
     sender_cpu_s_per_gib: float
     receiver_cpu_s_per_gib: float
     retransmits: int
     congestion: str
-    """The algorithm the sender's kernel really used."""
+    """The congestion control algorithm that the sender actually used."""
 
     @property
     def cpu_s_per_gib(self) -> float:
-        """Of both processes, user and system. What the kernel does in interrupts on a core that
-        belongs to neither is not in it."""
+        """CPU seconds per GiB of both processes, excluding interrupt time on other cores."""
         return self.sender_cpu_s_per_gib + self.receiver_cpu_s_per_gib
 
 
@@ -50,24 +49,23 @@ def measure(
     server_prefix: Sequence[str] = (),
     timeout: float = 120.0,
 ) -> Throughput:
-    """Send *total_bytes*, or for *seconds*, over *streams* connections from a client process to a
-    server process, both started for it and gone afterwards.
+    """Measure TCP throughput over *streams* connections with a temporary iperf3 client and server.
 
-    *omit_seconds* are sent before that, and left out of everything but the CPU time (``-O``).
-    *congestion* is given to iperf3 as is (``-C``); None leaves the system's. The prefixes start
-    client and server elsewhere (``namespace.command([])``); *address* is then the server's there.
-    A short run measures iperf3's start as well: its server accepts all streams before the clock
-    starts, but the clock of the CPU figures runs from the start of each process.
+    Sends either *total_bytes* or for *seconds*. *omit_seconds* (``-O``) is a warm-up that counts
+    only towards CPU time. *congestion* is passed as ``-C``; None keeps the system default. The
+    prefixes run client and server elsewhere (``namespace.command([])``), with the server at
+    *address*. CPU time includes process start-up, which skews short runs; elapsed time starts once
+    all streams are accepted.
 
     Raises:
       BenchError: iperf3 is not installed, failed, or took more than *timeout* seconds.
     """
     if (total_bytes is None) == (seconds is None):
-        raise BenchError("iperf3 sends a number of bytes or for a time: give one of them")
+        raise BenchError("iperf3 needs exactly one of total_bytes and seconds")
     if streams > _MOST_STREAMS:
         raise BenchError(f"iperf3 opens at most {_MOST_STREAMS} streams, not {streams}")
     iperf3 = program("iperf3", "iperf3")
-    # The port is free here; in another namespace it is as likely to be.
+    # The port is free in this namespace, and probably in the server's too.
     port = str(free_port())
     amount = ["-n", str(total_bytes)] if total_bytes is not None else ["-t", f"{seconds:g}"]
     options = ["-C", congestion] if congestion is not None else []

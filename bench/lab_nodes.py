@@ -1,4 +1,4 @@
-"""Whole nodes in namespaces of a laboratory, which trust each other, and their REST interfaces."""
+"""Mutually trusting nodes in lab namespaces, with a client for their REST APIs."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from bench.harness import ROOT, BenchError, child_environment, python
 from bench.lab.netns import Namespace
 
 _DEADLINE = 300.0
-"""Seconds for a start, many times what it takes; and for what a node is asked."""
+"""For node start-up and for each API request; deliberately generous."""
 _POLL_SECONDS = 0.05
 _FIRST_PORT = 7400
 _PORTS = ("api", "network", "monitoring", "dwcp.amst")
@@ -28,22 +28,21 @@ _PORTS = ("api", "network", "monitoring", "dwcp.amst")
 
 @dataclass(frozen=True, slots=True)
 class Site:
-    """Where a node lives. Nodes of one namespace need different numbers."""
+    """A lab node's location and settings; nodes in one namespace need different numbers."""
 
     namespace: Namespace
     address: str
     number: int = 0
     settings: Mapping[str, str] = field(default_factory=dict)
-    """Configuration keys and what they are set to."""
     module: tuple[str, ...] = ("novacron.boot",)
-    """What is run, with its own first arguments."""
+    """The module to run, followed by its leading arguments."""
 
 
 class LabNode:
-    """A node that has become READY; a context manager, whose end is the node's."""
+    """A node process in a lab namespace; as a context manager, kills the node on exit."""
 
     def __init__(self, root: Path, authority: Authority, site: Site) -> None:
-        """Starts it, without waiting, with its files in *root*, a directory of its own."""
+        """Start the node with its files in its own directory *root*; do not wait for READY."""
         self._site = site
         self.id = str(uuid.uuid4())
         self.data = root / "data"
@@ -106,16 +105,16 @@ class LabNode:
 
     @property
     def data_port(self) -> int:
-        """Where others' data connections come in."""
+        """The port on which the node accepts data connections."""
         return self._ports["dwcp.amst"]
 
     @property
     def peer(self) -> str:
-        """Its peer listener, as other nodes dial it."""
+        """The ``host:port`` of the node's peer listener."""
         return f"{self._site.address}:{self._ports['network']}"
 
     def wait_ready(self) -> None:
-        """Raises BenchError where it does not become READY."""
+        """Wait until the node is READY; raise BenchError if it exits or times out."""
         give_up = time.monotonic() + _DEADLINE
         while not self._ready_file.exists():
             if self._process.poll() is not None or time.monotonic() > give_up:
@@ -123,15 +122,15 @@ class LabNode:
             time.sleep(_POLL_SECONDS)
 
     def ask(self, path: str, body: object = None) -> Any:
-        """What its REST interface answers: to GET, or to POST where there is a *body*.
+        """Call the node's REST API (GET, or POST if there is a *body*) and return the JSON.
 
         Raises:
-          BenchError: it refuses, or does not answer.
+          BenchError: the request failed or the node is unreachable.
         """
         token = (self.data / "secrets" / "admin.token").read_text().strip()
         headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
         text = None if body is None else json.dumps(body)
-        # Connected here, since only a socket that is made in the namespace belongs to it.
+        # Connect explicitly: a socket belongs to the namespace it is created in.
         client = http.client.HTTPConnection("127.0.0.1", self._ports["api"], timeout=_DEADLINE)
         try:
             with self._site.namespace.entered():
@@ -140,21 +139,22 @@ class LabNode:
             answer = client.getresponse()
             content = answer.read()
         except OSError as exc:
-            raise BenchError(f"a node does not answer: {path}: {exc}\n{self._said()}") from exc
+            raise BenchError(f"cannot reach the node: {path}: {exc}\n{self._said()}") from exc
         finally:
             client.close()
         if answer.status >= 300:
-            raise BenchError(f"a node refused {path}: {content.decode(errors='replace')}")
+            raise BenchError(
+                f"the node rejected request {path}: {content.decode(errors='replace')}"
+            )
         return json.loads(content)
 
     def send(self, path: Path, other: LabNode, name: str) -> str:
-        """Begin to send a file to *other*; the transfer's id."""
+        """Start sending a file to node *other* and return the transfer id."""
         wanted = {"direction": "send", "node": other.peer, "paths": [str(path)], "path": name}
         return str(self.ask("transfers", wanted)["id"])
 
     def received_bytes(self) -> int:
-        """What came in over all its links so far, counted as it is read, with headers and tags (below
-        0.1 %) and without what came twice."""
+        """Return the bytes received on all links, with framing (< 0.1 %) but not duplicates."""
         counters = [link["counters"] for link in self.links()]
         return sum(one["wire_received_bytes"] - one["duplicate_bytes"] for one in counters)
 
@@ -172,7 +172,7 @@ def nodes(directory: Path, *sites: Site) -> Iterator[list[LabNode]]:
     removed at the end.
 
     Raises:
-      BenchError: one does not start.
+      BenchError: a node did not start.
     """
     authority = Authority()
     with contextlib.ExitStack() as stack:

@@ -1,4 +1,4 @@
-"""Text as services write it into their logs, as much of it as is wanted."""
+"""A generator of synthetic service logs."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from typing import Final
 
 _EPOCH: Final = 1_750_000_000
-"""When the log begins: a fixed time, so that the same seed is the same text."""
+"""A fixed start time, so that the same seed gives the same text."""
 _BLOCK: Final = 1 << 20
 _HOSTS: Final = [f"node-{rack:02d}-{unit:02d}" for rack in range(8) for unit in range(12)]
 _AGENTS: Final = (
@@ -40,7 +40,7 @@ _STATES: Final = (200, 200, 200, 200, 201, 204, 304, 404, 503)
 
 
 def log_text(seed: int) -> Iterator[bytes]:
-    """Blocks of 1 MiB that are one text when joined: web server, services with fields, system log."""
+    """Yield endless synthetic log text (access log, JSON and syslog lines) in 1 MiB blocks."""
     draw = random.Random(f"logs {seed}")
     now = float(_EPOCH)
     rest = b""
@@ -58,7 +58,7 @@ def log_text(seed: int) -> Iterator[bytes]:
 
 
 def _line(draw: random.Random, now: float) -> str:
-    # One draw of many bits instead of many draws: a quarter of a gigabyte has two million lines.
+    # One large random number is faster than many small ones: 256 MiB is two million lines.
     bits = draw.getrandbits(96)
     number, count = bits & 0xFFFFFFFF, bits >> 32 & 0xFFF
     a, b, c = bits >> 44 & 0xF, bits >> 48 & 0xFF, bits >> 56 & 0x3F
@@ -90,7 +90,7 @@ def _stamp(now: float, form: str) -> str:
     second = int(now)
     found = _stamps.get((second, form))
     if found is None:
-        # Of one second at a time: the text only goes forward.
+        # Time only moves forward, so old entries are never needed again.
         if len(_stamps) > 64:
             _stamps.clear()
         found = _stamps[second, form] = time.strftime(form, time.gmtime(second))

@@ -3,9 +3,8 @@
 :class:`Instrument` runs inside the node (see ``instrumented_node.py``) and notes each new worst in a file
 that both processes map; :class:`Meter` is the watching side. Two things are told apart:
 
-* *step*: one task ran this long without letting others run. A blocking call, or too much work.
-* *late*: the loop was due to wake this long ago. A step before it, a thread that held the
-  interpreter, or a machine that gave this process no turn.
+* *step*: how long one task ran without yielding (a blocking call, or too much work).
+* *late*: how late the loop woke up (a long step, a thread holding the GIL, or a busy host).
 """
 
 from __future__ import annotations
@@ -29,11 +28,11 @@ class Worst(NamedTuple):
     """Seconds."""
     task: str
     steps: int
-    """Steps since the reset: none means that the loop stood still all the while."""
+    """Steps since the reset; 0 means that the loop was stalled throughout."""
 
 
 class Instrument(trio.abc.Instrument):
-    """Writes to *path*, which :class:`Meter` has made."""
+    """Records the worst stalls in *path*, a file created by :class:`StallMeter`."""
 
     def __init__(self, path: Path) -> None:
         with path.open("r+b") as file:
@@ -52,7 +51,7 @@ class Instrument(trio.abc.Instrument):
         _LAYOUT.pack_into(self._map, 0, step, late, name, steps + 1)
 
     def before_io_wait(self, timeout: float) -> None:
-        # A wait without end, or for longer than anybody measures, has no time it is due at.
+        # An unbounded or very long wait has no meaningful due time.
         self._due = time.perf_counter_ns() + int(timeout * 1e9) if timeout < 60 else 0
 
     def after_io_wait(self, timeout: float) -> None:
@@ -65,7 +64,7 @@ class Instrument(trio.abc.Instrument):
 
 
 class Meter:
-    """The file, zeroed. One node at a time writes to it."""
+    """Creates and reads the shared stall file; only one node at a time may write to it."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -76,7 +75,7 @@ class Meter:
             self._map = mmap.mmap(file.fileno(), _LAYOUT.size)
 
     def reset(self) -> None:
-        """Begin anew. A step that ends just now may still count."""
+        """Reset the maxima; a step that is just ending may still be counted."""
         self._map[:] = bytes(_LAYOUT.size)
 
     def worst(self) -> Worst:

@@ -1,5 +1,4 @@
-"""A running guest from one node to another, against the ways in which QEMU moves it by itself: the same
-guest, the same writes, the same link."""
+"""Live migration against QEMU's native methods, with the same guest, writes and link."""
 
 from __future__ import annotations
 
@@ -31,21 +30,20 @@ from guest.node import end_processes
 from novacron.units import MIB
 
 FILLED = 300
-"""MiB of the guest's own files in its memory."""
+"""Guest memory filled with the guest's own files."""
 WRITTEN = 200
-"""MiB that it writes to."""
 PORT = 4444
 ENOUGH = 30.0
-"""Seconds after which a move that does not converge is ended. The peers would go on for ever."""
+"""Cancels a migration that does not converge; the baselines would run for ever."""
 FEWEST_RESENT = 4000
-"""Pages that tell what one costs: with fewer, what the first round has left in line would count."""
+"""With fewer, data still queued from the first round would skew the cost per page."""
 
 LINKS = (0.1, 1.0, 2.5, 5.0, 0.0)
 GUESTS = {"idle": "dirty 0", **{f"{n} words": f"dirty 20000 {n} {WRITTEN}" for n in (8, 64, 512)}}
 ON_IMAGE = "idle, on an image"
-"""Both hosts have it, and the guest has read its files, as one that has run for a while."""
+"""Both hosts have the image, and the guest has cached its files, like a long-running one."""
 CACHED, OWN = 200, 100
-"""MiB of them, and of other memory that it uses."""
+"""Guest memory holding the image's files, and other memory in use."""
 READ = "mkdir -p /mnt/disk && mount -o ro /dev/vda /mnt/disk && cat /mnt/disk/*.so* >/dev/null"
 CELLS = {
     "some": ((1.0,), ("idle", "64 words", ON_IMAGE)),
@@ -59,9 +57,9 @@ PEERS: dict[str, tuple[tuple[str, ...], dict[str, Any]]] = {
     "xbzrle": (("xbzrle",), {"xbzrle-cache-size": 256 * MIB}),
     "multifd+tls": (("multifd",), {"multifd-channels": 2, "multifd-compression": "none"}),
 }
-"""Name to capabilities and parameters."""
+"""QEMU migration capabilities and parameters, by method."""
 ENCRYPTED = "multifd+tls"
-"""Only where nothing but the hosts limits the link: ours is encrypted always."""
+"""Measured only on an uncapped link, for comparison: NovaCron always encrypts."""
 
 Figures = dict[str, float]
 FIGURES = (
@@ -72,33 +70,51 @@ FIGURES = (
     "bytes_per_resent_page",
     "task_seconds",
 )
-"""Seconds are those of the memory; a task also starts a QEMU and copies the disk, which no peer does."""
+"""``seconds`` covers RAM only; ``task_seconds`` adds starting QEMU and copying the disk."""
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
-        "--runs", type=int, default=3, help="moves in each way and cell (default: %(default)s)"
+        "--runs",
+        type=int,
+        default=3,
+        help="migrations per method, link and guest (default: %(default)s)",
     )
     parser.add_argument(
         "--cells",
         choices=CELLS,
         default="some",
-        help="all: each link with each guest; image: a guest whose image both hosts have, on each link",
+        help="link and guest combinations: some (a few, at 1 Gbit/s), all, or image (a guest whose image both hosts have, on each link)",
     )
     parser.add_argument(
-        "--links", type=float, nargs="+", metavar="GBPS", help="these instead; 0 is uncapped"
+        "--links",
+        type=float,
+        nargs="+",
+        metavar="GBPS",
+        help="link rates, overriding --cells; 0 is uncapped",
     )
-    parser.add_argument("--guests", nargs="+", choices=(*GUESTS, ON_IMAGE), help="these instead")
     parser.add_argument(
-        "--filled", type=int, default=FILLED, metavar="MIB", help="in use (default: %(default)s)"
+        "--guests",
+        nargs="+",
+        choices=(*GUESTS, ON_IMAGE),
+        help="guest workloads, overriding --cells",
     )
-    parser.add_argument("--peers", nargs="+", choices=PEERS, default=PEERS, help="only these")
+    parser.add_argument(
+        "--filled",
+        type=int,
+        default=FILLED,
+        metavar="MIB",
+        help="guest memory to fill (default: %(default)s)",
+    )
+    parser.add_argument(
+        "--peers", nargs="+", choices=PEERS, default=PEERS, help="QEMU methods to compare with"
+    )
     parser.add_argument(
         "--enough",
         type=float,
         default=ENOUGH,
         metavar="SECONDS",
-        help="for a move, beyond what its link needs for all memory (default: %(default)s)",
+        help="migration timeout, added to the time the link needs for all RAM (default: %(default)s)",
     )
 
 
@@ -108,13 +124,13 @@ def measure(args: argparse.Namespace) -> dict[str, Any]:
     except GuestError as exc:
         raise BenchError(str(exc)) from exc
     links, guests = CELLS[args.cells]
-    # What a guest has read stays in its memory.
+    # Run the image workload last: the files it reads stay in the guest's memory.
     guests = tuple(sorted(args.guests or guests, key=lambda guest: guest == ON_IMAGE))
     cells = [(link, guest) for guest in guests for link in args.links or links]
     folder = Path(tempfile.mkdtemp(prefix="novacron-bench-migrate-"))
     folder.chmod(0o755)
     try:
-        _say("Making a disk")
+        _say("Building the disk image")
         build_disk(folder / "disk.qcow2", CACHED if ON_IMAGE in guests else 1)
         with Lab() as lab:
             return {"cells": _cells(lab, folder, files, cells, args), "runs": args.runs}
@@ -173,21 +189,21 @@ def _cell(
 
     def move(name: str) -> None:
         if taken[name] and math.isinf(taken[name][0]["seconds"]):
-            return  # it would take as long to fail again
-        # The other guest stands still: it would take its part of the processors.
+            return  # it would only time out again
+        # The other guest stays paused, so that it uses no CPU.
         one = ours if name == "ours" else theirs
         if one is ours and guest == ON_IMAGE:
             ours.wait_indexed()
         one.hold(False)
         if not one.filled:
             one.tell(f"fill {args.filled}")
-        # What it writes is noise: each move would find less to compress than the one before.
+        # Writes are random: without a refill, each migration would find less to compress.
         one.filled = writes == GUESTS["idle"]
         one.tell(writes)
         taken[name].append(ours.move(enough) if one is ours else theirs.move(name, enough))
         one.tell(GUESTS["idle"])
         if one is ours and not one.tell("check").startswith("good"):
-            raise BenchError("the guest has lost a write")
+            raise BenchError("the guest lost a memory write during migration")
         one.hold(True)
 
     interleaved([partial(move, name) for name in taken], args.runs, warm_up=0)
@@ -197,7 +213,7 @@ def _cell(
 
 
 def compared(taken: Mapping[str, list[Figures]]) -> dict[str, Any]:
-    """Medians of each way, and ours over the best of the peers. None where one of both has no figure."""
+    """Return each method's medians and NovaCron's ratios to the best baseline (None if unknown)."""
     shown: dict[str, dict[str, float | None]] = {}
     for name, moves in taken.items():
         shown[name] = dict.fromkeys(FIGURES)
@@ -223,7 +239,7 @@ def compared(taken: Mapping[str, list[Figures]]) -> dict[str, Any]:
 
 
 class Meter:
-    """What is used from now on."""
+    """Measures link traffic and CPU time since its creation."""
 
     def __init__(self, cable: Veth) -> None:
         self._cable = cable
@@ -233,7 +249,7 @@ class Meter:
         return {key: now - self._before[key] for key, now in self._totals().items()}
 
     def _totals(self) -> Figures:
-        """Bytes in both directions, and time of all processors: the kernel's part is no process's."""
+        """Return link bytes in both directions and host-wide CPU time, kernel included."""
         with self._cable.a.entered():
             devices = Path("/proc/thread-self/net/dev").read_text()
         counts = devices.partition(f"{self._cable.device}:")[2].split()
@@ -249,7 +265,7 @@ def _resent(pages: float, wire_bytes: float) -> Figures:
 
 
 class Ours:
-    """A machine of two nodes, which goes back and forth."""
+    """A VM that NovaCron migrates back and forth between two nodes."""
 
     def __init__(
         self, pair: list[LabNode], cable: Veth, folder: Path, files: tuple[Path, Path]
@@ -264,7 +280,7 @@ class Ours:
             _import(node, folder / "disk.qcow2", "disk", "disk")
         machine = {"name": "web", "memory_bytes": MEMORY, "cpus": 1, "append": APPEND, **images}
         _task(self._here, "vms", machine | {"image": "disk"})
-        # From now on they know each other.
+        # A dry run introduces the nodes to each other.
         self._here.ask("vms/web/migrate/plan", {"to": self._there.peer})
         self.hold(True)
 
@@ -275,25 +291,25 @@ class Ours:
         self._execute("sh", "-c", text)
 
     def _execute(self, *words: str) -> str:
-        """Its agent may not be up yet, or behind its time after a pause."""
+        """Run a guest command, retrying while the agent is starting or lagging after a pause."""
         command = {"command": words, "timeout": DEADLINE}
         give_up = time.monotonic() + DEADLINE
         while True:
             with contextlib.suppress(BenchError):
                 return str(self._here.ask("vms/web/exec", command)["stdout"])
             if time.monotonic() > give_up:
-                raise BenchError("the guest does not answer")
+                raise BenchError("timed out waiting for the guest agent")
             time.sleep(0.5)
 
     def hold(self, still: bool) -> None:
         self._here.ask(f"vms/web/{'pause' if still else 'resume'}", {})
 
     def wait_indexed(self) -> None:
-        """Until its node knows what the image holds, as some seconds after the machine came."""
+        """Wait until the source node has indexed the image, a few seconds after the VM arrives."""
         give_up = time.monotonic() + DEADLINE
         while not list(self._here.data.glob("vm/pool/images/*.index")):
             if time.monotonic() > give_up:
-                raise BenchError("a node makes no index of an image")
+                raise BenchError("timed out waiting for the node to index the image")
             time.sleep(0.5)
 
     def move(self, enough: float) -> Figures:
@@ -314,7 +330,7 @@ class Ours:
 
 
 def _import(node: LabNode, file: Path, name: str, kind: str = "boot") -> str:
-    """By a web server in the node's own namespace: its interface takes files over a WebSocket."""
+    """Import *file* as an image from a temporary web server, since uploads need a WebSocket."""
     with node.namespace.entered():
         server = socketserver.TCPServer(
             ("127.0.0.1", 0), partial(_Files, directory=str(file.parent))
@@ -330,13 +346,13 @@ def _import(node: LabNode, file: Path, name: str, kind: str = "boot") -> str:
 
 class _Files(http.server.SimpleHTTPRequestHandler):
     def log_message(self, format: str, *args: Any) -> None:
-        """Nobody wants to know."""
+        """Suppress request logging."""
 
 
 def _task(
     node: LabNode, path: str, body: Mapping[str, Any], enough: float = math.inf
 ) -> dict[str, Any]:
-    """Its result; nothing where it took more than *enough* seconds."""
+    """Run an API task and return its result, or {} if it is cancelled after *timeout* seconds."""
     task = node.ask(path, body)["task"]
     give_up = time.monotonic() + enough
     while task["state"] not in ("done", "failed", "cancelled"):
@@ -354,7 +370,7 @@ def _task(
 
 
 class Theirs:
-    """The same guest under QEMU alone, moved by QEMU alone."""
+    """The same guest run and migrated by plain QEMU."""
 
     def __init__(self, cable: Veth, folder: Path, files: tuple[Path, Path]) -> None:
         self._cable = cable
@@ -370,7 +386,7 @@ class Theirs:
         give_up = time.monotonic() + DEADLINE
         while b"ready" not in self._guest.console.read_bytes():
             if time.monotonic() > give_up:
-                raise BenchError("the guest does not start")
+                raise BenchError("timed out waiting for the guest to boot")
             time.sleep(0.1)
         self.hold(True)
 
@@ -378,7 +394,7 @@ class Theirs:
         self._guest.end()
 
     def _without_end(self, waiting: Bare) -> Figures:
-        """The guest writes faster than this way carries: it stays where it is."""
+        """Cancel a migration that does not converge, leaving the guest on the source."""
         self._guest.execute("migrate_cancel")
         while self._guest.execute("query-migrate")["status"] not in (
             "cancelled",
@@ -429,7 +445,7 @@ class Theirs:
         def look() -> str:
             found = self._guest.execute("query-migrate")
             if found["status"] == "failed":
-                raise BenchError(f"QEMU's own move ({name}) failed: {found}")
+                raise BenchError(f"native QEMU migration ({name}) failed: {found}")
             if memory := found.get("ram"):
                 pages = memory["normal"] + found.get("xbzrle-cache", {}).get("pages", 0)
                 if (pages + memory["duplicate"]) * memory["page-size"] >= memory["total"]:
@@ -446,7 +462,7 @@ class Theirs:
         while waiting.execute("query-status")["status"] != "running":
             time.sleep(0.005)
         look()
-        # QEMU's own figures end when its last bytes are in the socket.
+        # Use the events: QEMU's statistics stop once the last bytes are in the socket buffer.
         stopped, resumed = self._guest.events["STOP"], waiting.events["RESUME"]
         figures = {"seconds": resumed - began, "downtime_ms": (resumed - stopped) * 1000}
         figures |= meter.read() | resent()
@@ -462,12 +478,12 @@ def as_text(result: dict[str, Any]) -> str:
         lines.append(f"{link}, guest: {cell['guest']}")
         endless = dict.fromkeys(cell["without_end"])
         for name, one in {"NovaCron": cell, **cell["peers"], **endless}.items():
-            text = f"no end within {cell['limit_seconds']:.0f} s"
+            text = f"did not converge within {cell['limit_seconds']:.0f} s"
             if one and one["seconds"]:
                 text = f"{one['seconds']:7.2f} s {one['bytes'] / 1e6:8.1f} MB "
                 text += f"{one['downtime_ms']:6.0f} ms {one['cpu_seconds']:6.1f} CPU s"
                 if resent := one["bytes_per_resent_page"]:
-                    text += f" {resent:6.0f} bytes a re-sent page"
+                    text += f" {resent:6.0f} bytes per re-sent page"
             lines.append(f"  {name:<13} {text}")
     return "\n".join(lines)
 

@@ -1,5 +1,5 @@
-"""A network to measure and to test on: namespaces, capped links, and wide-area paths in user space.
+"""A network lab for benchmarks and tests: namespaces, rate-limited links and emulated WAN paths.
 
-It stands below the benches because tests may import a bench and a bench imports no test. Everything
-in here needs root on Linux; `netns.obstacle` says what is missing.
+It is part of `bench` because tests may import benchmarks, but not the reverse. It needs root on
+Linux; `netns.unavailable_reason` reports what is missing.
 """

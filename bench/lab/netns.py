@@ -1,4 +1,4 @@
-"""Network namespaces joined by veth pairs, with bandwidth caps, gone again in all cases.
+"""Temporary network namespaces joined by veth pairs with bandwidth limits.
 
     with Lab() as lab:
         a, b = lab.namespace("a"), lab.namespace("b")
@@ -30,7 +30,6 @@ from typing import Any, Self, TypeVar
 _PREFIX = "nclab"
 _DIRECTORY = Path("/run/netns")
 _DEADLINE = 120.0
-"""Seconds for any of the tools; they take some milliseconds."""
 _CLONE_NEWNET = 0x40000000
 _NAME = re.compile(rf"{_PREFIX}-(\d+)-(\d+)-\d+-\w+")
 _LABEL = re.compile(r"[a-z][a-z0-9_]{0,15}")
@@ -40,11 +39,11 @@ _libc = ctypes.CDLL(None, use_errno=True)
 
 
 class LabError(Exception):
-    """The laboratory could not do what it was asked for; the text says what and why."""
+    """A network lab operation failed."""
 
 
 def obstacle() -> str | None:
-    """What keeps this process from building a laboratory here; None if nothing does."""
+    """Return why this process cannot create a network lab, or None if it can."""
     if os.geteuid() != 0:
         return "network namespaces need root"
     for program, package in (("ip", "iproute2"), ("ss", "iproute2"), ("tc", "iproute2")):
@@ -53,12 +52,16 @@ def obstacle() -> str | None:
     if not os.access("/dev/net/tun", os.R_OK | os.W_OK):
         return "/dev/net/tun is missing or not accessible"
     if shutil.which(shlex.split(os.environ.get("CC", "cc"))[0]) is None:
-        return "there is no C compiler for the relay (Debian: apt-get install gcc)"
+        return "no C compiler found to build the relay (Debian: apt-get install gcc)"
     # Root without CAP_SYS_ADMIN, as in a container.
     probe = subprocess.run(
         ["unshare", "--net", "true"], capture_output=True, text=True, check=False
     )
-    return None if probe.returncode == 0 else f"no network namespace: {probe.stderr.strip()}"
+    return (
+        None
+        if probe.returncode == 0
+        else f"cannot create a network namespace: {probe.stderr.strip()}"
+    )
 
 
 def run(argv: Sequence[str], *, text: str = "", timeout: float = _DEADLINE) -> str:
@@ -72,16 +75,16 @@ def run(argv: Sequence[str], *, text: str = "", timeout: float = _DEADLINE) -> s
             argv, input=text, capture_output=True, text=True, timeout=timeout, check=True
         ).stdout
     except subprocess.TimeoutExpired as exc:
-        raise LabError(f"{argv[0]} took more than {timeout:.0f} s: {' '.join(argv)}") from exc
+        raise LabError(f"{argv[0]} timed out after {timeout:.0f} s: {' '.join(argv)}") from exc
     except subprocess.CalledProcessError as exc:
         what = f"{' '.join(argv)}\n{text}".strip()
         raise LabError(f"{what}\nfailed: {exc.stderr.strip() or exc.returncode}") from exc
     except OSError as exc:
-        raise LabError(f"{argv[0]} cannot be started: {exc}") from exc
+        raise LabError(f"cannot start {argv[0]}: {exc}") from exc
 
 
 def _start_ticks(pid: int) -> int | None:
-    """When the process began, in clock ticks since boot: tells it from a later one of its number."""
+    """Return the process's start time in clock ticks since boot, to detect PID reuse."""
     try:
         text = Path(f"/proc/{pid}/stat").read_text()
     except (FileNotFoundError, ProcessLookupError):
@@ -98,8 +101,10 @@ class Flow:
 
 
 class Namespace:
-    """A network namespace with its loopback device up and without IPv6, whose neighbour discovery
-    would be packets nobody sent. Made by `Lab.namespace`, removed by the lab."""
+    """A network namespace, created by `Lab.namespace` and removed with the lab.
+
+    Loopback is up. IPv6 is off, because neighbour discovery would add stray packets.
+    """
 
     def __init__(self, name: str) -> None:
         self.name = name
@@ -107,11 +112,11 @@ class Namespace:
         self._spawned: list[subprocess.Popen[Any]] = []
 
     def command(self, argv: Sequence[str]) -> list[str]:
-        """The command that runs *argv* in here; it becomes that program, under the same number."""
+        """Return a command that execs *argv* in this namespace, keeping the PID."""
         return ["ip", "netns", "exec", self.name, *argv]
 
     def run(self, argv: Sequence[str], *, timeout: float = _DEADLINE) -> str:
-        """Run *argv* in here, wait for its end, and return what it printed.
+        """Run *argv* in this namespace and return its output.
 
         Raises:
           LabError: it failed, or took longer than *timeout* seconds.
@@ -119,16 +124,19 @@ class Namespace:
         return run(self.command(argv), timeout=timeout)
 
     def spawn(self, argv: Sequence[str], **options: Any) -> subprocess.Popen[Any]:
-        """Start *argv* in here; *options* are those of Popen. The lab kills what still runs at its
-        end, children included; pipes are the caller's to close."""
+        """Start *argv* in this namespace, passing *options* to Popen.
+
+        The lab kills the process and its children on exit; the caller closes any pipes.
+        """
         process = subprocess.Popen(self.command(argv), **options)
         self._spawned.append(process)
         return process
 
     @contextlib.contextmanager
     def entered(self) -> Iterator[None]:
-        """Within the block this thread is in here: sockets and children it makes belong here and
-        stay. Only this thread: the block must not await.
+        """Switch the current thread into this namespace for the duration of the block.
+
+        Sockets and children created in the block stay in the namespace. The block must not await.
 
         Raises:
           LabError: the namespace cannot be entered.
@@ -156,7 +164,7 @@ class Namespace:
         """Each line is a command of `ip`, such as ``link set lo up``; all are run in here.
 
         Raises:
-          LabError: one failed; those after it were not run.
+          LabError: a command failed; later ones were not run.
         """
         run(["ip", "-n", self.name, "-batch", "-"], text="\n".join(lines))
 
@@ -165,7 +173,7 @@ class Namespace:
         ``{"net.ipv4.tcp_congestion_control": "cubic"}``.
 
         Raises:
-          LabError: there is no such parameter, or it does not take that value.
+          LabError: a parameter is unknown or its value invalid.
         """
         with self.entered():
             for key, value in values.items():
@@ -175,7 +183,7 @@ class Namespace:
                     raise LabError(f"{key} = {value}: {exc}") from exc
 
     def flows(self, state: str = "established") -> list[Flow]:
-        """The TCP connections of this namespace that are in *state* (as `ss` calls it)."""
+        """List this namespace's TCP connections in *state* (an `ss` state name)."""
         found = []
         for line in run(["ss", "-N", self.name, "-tnH", "state", state]).splitlines():
             local, peer = (end.rpartition(":") for end in line.split()[2:4])
@@ -183,8 +191,10 @@ class Namespace:
         return found
 
     def kill_flow(self, flow: Flow) -> bool:
-        """Let the kernel abort the local end of *flow* (ECONNABORTED here, a reset there); whether
-        there was one. Needs CONFIG_INET_DIAG_DESTROY in the kernel."""
+        """Abort the local end of the TCP connection *flow*; return whether it existed.
+
+        The local end gets ECONNABORTED, the peer a reset. Needs CONFIG_INET_DIAG_DESTROY.
+        """
         chosen = "src {}:{} dst {}:{}".format(*flow.local, *flow.peer).split()
         return bool(run(["ss", "-N", self.name, "-K", "-tnH", *chosen]).strip())
 
@@ -198,10 +208,10 @@ class Namespace:
 
 
 def _remove(name: str) -> None:
-    """Kill what lives in the namespace, which would keep it alive, and let go of its name."""
+    """Kill the processes in namespace *name*, which would keep it alive, and delete it."""
     give_up = time.monotonic() + _DEADLINE
     while (_DIRECTORY / name).exists():
-        # Another process may sweep the same leftover: what it removed is no failure here.
+        # Another process may be removing the same stale namespace.
         with contextlib.suppress(LabError):
             for pid in run(["ip", "netns", "pids", name]).split():
                 if int(pid) != os.getpid():
@@ -209,11 +219,11 @@ def _remove(name: str) -> None:
                         os.kill(int(pid), signal.SIGKILL)
             run(["ip", "netns", "delete", name])
         if time.monotonic() > give_up:
-            raise LabError(f"the network namespace {name} cannot be removed")
+            raise LabError(f"cannot remove network namespace {name}")
 
 
 def sweep() -> list[str]:
-    """Remove the namespaces of processes that ended without doing so; their names."""
+    """Remove the namespaces left behind by dead processes, and return their names."""
     found = []
     for entry in _DIRECTORY.glob(f"{_PREFIX}-*"):
         match = _NAME.fullmatch(entry.name)
@@ -225,7 +235,7 @@ def sweep() -> list[str]:
 
 @dataclass(frozen=True, slots=True)
 class Veth:
-    """A cable between two namespaces: the device of the same name at both ends."""
+    """A veth pair between two namespaces; the device has the same name in both."""
 
     a: Namespace
     b: Namespace
@@ -236,10 +246,10 @@ class Veth:
     def shape(
         self, rate_bps: float, *, queue_bytes: int = 256 * 1024, burst_bytes: int | None = None
     ) -> None:
-        """Let each end send at most *rate_bps* (bits a second), *queue_bytes* waiting before that.
+        """Limit each direction to *rate_bps* bits per second, with a queue of *queue_bytes*.
 
-        The burst is what may pass unshaped after a pause; by default what 4 ms of the rate carry,
-        because the kernel's timer is no finer, and never less than a segment of offloaded TCP.
+        *burst_bytes* may pass unshaped after a pause. It defaults to 4 ms of traffic (the kernel's
+        timer resolution), and at least one offloaded TCP segment.
         """
         burst = burst_bytes or max(64 * 1024, int(rate_bps / 8 * 0.004))
         for end in (self.a, self.b):
@@ -254,7 +264,7 @@ class Veth:
             self._discipline(end, "noqueue")
 
     def down(self) -> None:
-        """Pull the cable: both ends lose their carrier, no connection is told."""
+        """Take the link down: both ends lose carrier, and connections are not reset."""
         self.a.configure(f"link set {self.device} down")
 
     def up(self) -> None:
@@ -262,10 +272,10 @@ class Veth:
 
 
 class Lab:
-    """Owns namespaces and what lives in them; a context manager for one `with` block or one test.
+    """A context manager that owns network namespaces and the processes in them.
 
-    Entering first sweeps what killed processes left. Names carry this process's number and start,
-    so any number of processes may have laboratories at once. Use from one thread at a time.
+    Entering removes stale namespaces. Names include this process's PID and start time, so several
+    processes can run labs at once. Not thread-safe.
     """
 
     def __init__(self) -> None:
@@ -287,17 +297,17 @@ class Lab:
         self.close()
 
     def close(self) -> None:
-        """Kill what was started in the namespaces and remove them; harmless when repeated."""
+        """Kill the processes in the namespaces and remove the namespaces. Idempotent."""
         self._closing.close()
 
     def enter(self, context: contextlib.AbstractContextManager[_T]) -> _T:
-        """Enter *context*, which ends before the namespaces made so far do."""
+        """Enter *context*, and exit it before the existing namespaces are removed."""
         return self._closing.enter_context(context)
 
     def namespace(self, label: str) -> Namespace:
-        """A new namespace; *label* (a lower-case word) ends its name, for whoever lists them."""
+        """Create a network namespace whose name ends in *label*, a lower-case word."""
         if not _LABEL.fullmatch(label):
-            raise LabError(f"{label!r} is not a short lower-case word")
+            raise LabError(f"invalid namespace label {label!r}: expected a short lower-case word")
         pid = os.getpid()
         name = f"{_PREFIX}-{pid}-{_start_ticks(pid)}-{next(_number)}-{label}"
         namespace = Namespace(name)
@@ -310,13 +320,12 @@ class Lab:
         return namespace
 
     def subnet(self) -> tuple[str, str]:
-        """Two addresses of a network of 256 that nothing else in this laboratory uses."""
+        """Return two addresses in a /24 subnet not yet used in this lab."""
         number = next(self._cables)
         return (f"10.77.{number}.1", f"10.77.{number}.2")
 
     def veth(self, a: Namespace, b: Namespace, *, mtu: int = 1500) -> Veth:
-        """A new cable between *a* and *b*, with addresses of its own network; two of them between
-        the same namespaces are two paths."""
+        """Connect *a* and *b* with a new veth pair on its own subnet."""
         address_a, address_b = self.subnet()
         device = f"cable{address_a.split('.')[2]}"
         a.configure(

@@ -1,4 +1,4 @@
-"""A wide-area path between two namespaces: the relay of `relay.c`, and what it is told.
+"""An emulated WAN path between two namespaces, by way of the packet relay in `relay.c`.
 
     with wan(delay_ms=40, loss=0.001, rate_bps=100e6) as path:
         server = path.b.spawn(["iperf3", "-s"])
@@ -37,9 +37,9 @@ _SOURCES = ("relay.c", "relay_link.c")
 _FLAGS = ("-std=gnu11", "-O2", "-Wall", "-Wextra", "-Wshadow", "-Wconversion", "-Werror")
 _DEADLINE = 120.0
 _POOL_BYTES = 1 << 30
-"""Packets one way may hold; reserved only, so that no more is used than is in flight."""
+"""Packet buffer per direction; only reserved, so memory use follows what is in flight."""
 _DEVICE_PACKETS = 20_000
-"""What may wait in a TUN device for the relay: it is to lose packets only where it counts them."""
+"""Large, so that packets are dropped only in the relay, which counts them."""
 
 Way = Literal["ab", "ba", "both"]
 
@@ -48,7 +48,7 @@ def binary() -> Path:
     """The relay's program, compiled where that was not done for these sources and this compiler.
 
     Raises:
-      LabError: it does not compile.
+      LabError: compilation failed.
     """
     command = [*shlex.split(os.environ.get("CC", "cc")), *_FLAGS]
     digest = hashlib.sha256(" ".join(command).encode())
@@ -60,7 +60,7 @@ def binary() -> Path:
         with tempfile.TemporaryDirectory(dir=_CACHE) as folder:
             made = Path(folder, "relay")
             run([*command, *(str(_HERE / name) for name in _SOURCES), "-o", str(made)], timeout=120)
-            made.replace(program)  # whole or not at all: several processes may compile at once
+            made.replace(program)  # atomic: several processes may compile at once
     return program
 
 
@@ -72,27 +72,28 @@ class FlowState(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class Settings:
-    """One way of the path. Packets lost, marked or held back are the same for the same seed and
-    the same sequence of packets."""
+    """The delay, loss and rate limit of one direction of the path.
+
+    The same seed and packet sequence drop, mark and reorder the same packets.
+    """
 
     delay_ms: float = 0.0
     jitter_ms: float = 0.0
     """Added or subtracted uniformly; it does not change the order."""
     loss: float = 0.0
-    """Share of the packets, 0 to 1."""
+    """Fraction of packets dropped, 0 to 1."""
     reorder: float = 0.0
-    """Share of the packets that is held back *reorder_ms* longer, so that others overtake it."""
+    """Fraction of packets delayed by an extra *reorder_ms*, so that others overtake them."""
     reorder_ms: float = 0.0
     rate_bps: float | None = None
-    """What all flows share; None is no cap."""
+    """Limit in bits per second shared by all flows; None is unlimited."""
     queue_bytes: int | None = None
-    """What may wait before the cap; None is the path's bandwidth-delay product (twice the delay),
-    at least 128 KiB."""
+    """Queue size; None is the bandwidth-delay product (twice the delay), at least 128 KiB."""
     ecn_bytes: int | None = None
-    """Packets of ECN-capable senders that find more than this waiting are marked CE; None: never."""
+    """Queue length above which ECN-capable packets are marked CE; None disables marking."""
 
     def words(self) -> str:
-        """As the relay's ``set`` command takes them."""
+        """Format the settings as arguments of the relay's ``set`` command."""
         rate = self.rate_bps or 0.0
         queue = self.queue_bytes
         if queue is None:
@@ -111,7 +112,7 @@ class Settings:
 
 
 class Change(TypedDict, total=False):
-    """Settings by name, for `Relay.change` and `wan`; what is absent stays."""
+    """A partial update of `Settings`, for `Relay.change` and `wan`."""
 
     delay_ms: float
     jitter_ms: float
@@ -125,24 +126,24 @@ class Change(TypedDict, total=False):
 
 @dataclass(frozen=True, slots=True)
 class Drops:
-    """Packets that came in and will not come out, by cause."""
+    """Dropped packets, by cause."""
 
     loss: int
     queue: int
     police: int
     flow: int
-    """Of a flow that is black-holed or reset."""
+    """The flow is black-holed or reset."""
     pool: int
-    """No memory left for them: more was in flight than a path is made for."""
+    """The packet buffer was full."""
     device: int
-    """The device at the far end did not take them: it is down."""
+    """The outgoing device is down."""
     foreign: int
     """Not IPv4."""
 
 
 @dataclass(frozen=True, slots=True)
 class WayStatistics:
-    """What has happened one way since the start or `Relay.clear`. Bytes are those of IP packets."""
+    """Counters of one direction since the start or `Relay.clear`; bytes are IP packet bytes."""
 
     packets_in: int
     bytes_in: int
@@ -154,10 +155,10 @@ class WayStatistics:
     queue_peak_bytes: int
     queue_peak_ms: float
     queue_mean_ms: float
-    """Mean over the packets that passed the cap; waiting only, without their own transmission."""
+    """Mean queueing delay of forwarded packets, excluding transmission time."""
     late_peak_ms: float
     late_mean_ms: float
-    """How long after its time a packet was delivered: what the relay added by being busy."""
+    """Mean extra delay caused by the relay being busy."""
     drops: Drops
 
 
@@ -165,14 +166,14 @@ class WayStatistics:
 class Statistics:
     flows: int
     unnumbered: int
-    """Packets of flows beyond the relay's 4096, which no rule reaches."""
+    """Packets of flows beyond the relay's limit of 4096; no rule applies to them."""
     ab: WayStatistics
     ba: WayStatistics
 
 
 @dataclass(frozen=True, slots=True)
 class FlowEnd:
-    """One end of a TCP connection, and what of it was delivered to the other end."""
+    """One end of a TCP connection, and the traffic delivered from it."""
 
     address: str
     port: int
@@ -193,9 +194,10 @@ class FlowStatistics:
 
 
 class Relay:
-    """A running relay with a TUN device of the same name in each of two namespaces; a context
-    manager, whose end is the end of the process and of the devices. It also ends with the process
-    that started it, however that ends. Use from one thread at a time.
+    """A packet relay process with a TUN device in each of two namespaces.
+
+    Closing it, or the death of its parent, ends the process and removes the devices. Not
+    thread-safe.
     """
 
     def __init__(
@@ -204,7 +206,7 @@ class Relay:
         """Starts it, with no delay, loss or cap; the devices have no address yet.
 
         Raises:
-          LabError: it does not compile or start.
+          LabError: the relay failed to compile or start.
         """
         self.settings = {"ab": Settings(), "ba": Settings()}
         self.mtu = mtu
@@ -240,18 +242,18 @@ class Relay:
         return self._process.pid
 
     def close(self) -> None:
-        """End the process; harmless when repeated."""
+        """Kill the relay process. Idempotent."""
         for pipe in (self._process.stdin, self._process.stdout, self._process.stderr):
             if pipe is not None:
                 pipe.close()
-        self._process.kill()  # the devices go with it, and it holds nothing else
+        self._process.kill()  # this also removes the devices; nothing else to clean up
         self._process.wait(_DEADLINE)
 
     def change(self, way: Way = "both", **values: Unpack[Change]) -> None:
         """Change settings of one way or both while packets flow; a lower delay reorders nothing.
 
         Raises:
-          LabError: a value is out of bounds; then nothing of that way was changed.
+          LabError: a value is out of range; that direction is left unchanged.
         """
         for name in ("ab", "ba"):
             if way in (name, "both"):
@@ -262,23 +264,24 @@ class Relay:
     def police(
         self, rate_bps: float, *, flows: str = "all", burst_bytes: int | None = None
     ) -> None:
-        """Let each of *flows* have at most *rate_bps* each way, dropping what is above it.
+        """Limit each of *flows* to *rate_bps* per direction by dropping excess packets.
 
-        *flows* are numbers and ranges such as ``"1,4-6"``, also of connections still to come, or
-        ``"all"``; a later rule takes precedence. The burst, by default what 50 ms of the rate
-        carry and at least ten packets, may be sent at once after a pause.
+        *flows* is ``"all"`` or numbers and ranges such as ``"1,4-6"``, future connections included;
+        later rules take precedence. The burst defaults to 50 ms of traffic, at least ten packets.
 
         Raises:
           LabError: the rule is malformed, or there are more than 64.
         """
         if burst_bytes is not None and burst_bytes < self.mtu:
-            raise LabError(f"refused: no packet of {self.mtu} bytes fits a burst of {burst_bytes}")
+            raise LabError(
+                f"refused: a burst of {burst_bytes} bytes is smaller than the MTU of {self.mtu}"
+            )
         burst = burst_bytes or max(10 * self.mtu, int(rate_bps / 8 * 0.05))
         chosen = "1-4294967295" if flows == "all" else flows.replace(" ", "")
         self._command(f"police {rate_bps!r} {burst} {chosen}")
 
     def police_none(self) -> None:
-        """Withdraw all rules."""
+        """Remove all per-flow rate limits."""
         self._command("police none")
 
     def set_flow(self, number: int, state: FlowState) -> None:
@@ -286,7 +289,7 @@ class Relay:
         TCP reset now, and one for whatever they send later), or open it again.
 
         Raises:
-          LabError: no such flow has appeared.
+          LabError: the flow is unknown.
         """
         self._command(f"flow {number} {state.value}")
 
@@ -299,7 +302,7 @@ class Relay:
         return Statistics(found["flows"], found["unnumbered"], ways["ab"], ways["ba"])
 
     def flows(self) -> list[FlowStatistics]:
-        """Every TCP connection seen so far, by number; `clear` does not reset what they carried."""
+        """List all TCP connections seen so far; `clear` does not reset their counters."""
         states = list(FlowState)
         return [
             FlowStatistics(
@@ -313,14 +316,14 @@ class Relay:
         ]
 
     def clear(self) -> None:
-        """Begin the counters of both ways at nought again: what follows is measured alone."""
+        """Reset the counters of both directions."""
         self._command("clear")
 
     def _command(self, line: str) -> str:
         try:
             _pipe(self._process.stdin).write(line.encode() + b"\n")
         except (OSError, ValueError) as exc:
-            raise LabError(f"the relay has ended: {line}: {exc}") from exc
+            raise LabError(f"the relay has exited: {line}: {exc}") from exc
         return self._answer(line)
 
     def _answer(self, line: str) -> str:
@@ -329,11 +332,11 @@ class Relay:
         while b"\n" not in self._received:
             left = max(0.0, give_up - time.monotonic())
             if not select.select([output], [], [], left)[0]:
-                raise LabError(f"the relay does not answer: {line}")
+                raise LabError(f"timed out waiting for the relay: {line}")
             chunk = output.read(65536)
             if not chunk:
                 words = _pipe(self._process.stderr).read().decode(errors="replace").strip()
-                raise LabError(f"the relay has ended: {line}: {words}")
+                raise LabError(f"the relay has exited: {line}: {words}")
             self._received += chunk
         answer, _, self._received = self._received.partition(b"\n")
         status, _, rest = answer.decode().partition(" ")
@@ -349,7 +352,7 @@ def _pipe(pipe: IO[bytes] | None) -> IO[bytes]:
 
 @dataclass(frozen=True, slots=True)
 class WanPath:
-    """Two namespaces and the relay between them; `lab` makes more paths, `a` and `b` run things."""
+    """Two namespaces and the relay between them."""
 
     lab: Lab
     a: Namespace
@@ -364,7 +367,7 @@ class WanPath:
         a, of b. Where this is not 0 the machine was too busy for what was measured.
 
         Raises:
-          LabError: the device is gone.
+          LabError: the device no longer exists.
         """
         counts = []
         for namespace in (self.a, self.b):
@@ -393,7 +396,7 @@ def join(
     to everybody.
 
     Raises:
-      LabError: it does not start, or a setting is out of bounds.
+      LabError: the relay did not start, or a setting is out of range.
     """
     address_a, address_b = lab.subnet()
     relay = lab.enter(Relay(a, b, device=device, mtu=mtu, seed=seed))
@@ -436,7 +439,7 @@ def wan(
     round trip is twice *delay_ms*).
 
     Raises:
-      LabError: this process may not build one (see `netns.obstacle`), or a setting is refused.
+      LabError: the lab is unavailable (`netns.unavailable_reason`), or a setting is invalid.
     """
     with Lab() as lab:
         a, b = lab.namespace("a"), lab.namespace("b")
