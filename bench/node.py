@@ -1,4 +1,4 @@
-"""A node as a process under measurement, seen from outside."""
+"""Start a node process and measure it from outside."""
 
 from __future__ import annotations
 
@@ -22,14 +22,12 @@ from novacron.data_directory import DataDirectory
 from novacron.system_calls import pidfd_open
 
 _DEADLINE = 300.0
-"""Seconds a boot or a stop may take before the bench gives up."""
 
 
 class Boot:
-    """One started node that has become READY. Use as a context manager; leaving it stops the node.
+    """A node process that has reached READY; as a context manager, kills the node on exit.
 
-    READY is learned from the datagram a service manager would get, so that nothing polls while the
-    node boots: on two cores a polling harness is part of what it measures.
+    READY comes from the sd_notify datagram: on two cores, polling would distort the boot time.
     """
 
     def __init__(
@@ -39,7 +37,7 @@ class Boot:
         module: Sequence[str] = ("novacron.boot",),
         checkout: Path = ROOT,
     ) -> None:
-        """*module* of *checkout* is run with its own first arguments."""
+        """Run *module* (a name and leading arguments) from *checkout*, and wait for READY."""
         self.data_dir = data_dir
         ready_file = data_dir.parent / f"ready-{secrets.token_hex(4)}.json"
         address = f"novacron-bench-{secrets.token_hex(8)}"
@@ -92,25 +90,23 @@ class Boot:
 
     @property
     def seconds(self) -> float:
-        """From the kernel's process start to READY, as the node itself found."""
+        """Seconds from process start to READY, as reported by the node."""
         return float(self.ready["seconds"])
 
     @property
     def outside_seconds(self) -> float:
-        """From just before the fork to the ready file's last change, by clocks the node has no part
-        in. A file's time has the granularity of the kernel's tick (1 to 10 ms)."""
+        """Seconds from just before the fork to the ready file's mtime, measured outside the node.
+
+        The mtime has the resolution of a kernel tick (1 to 10 ms).
+        """
         return self.ready_mtime - self.wall_before
 
     def address(self, kind: str) -> str:
-        """``host:port`` the node serves *kind* on: ``rest``, ``peer``, …"""
+        """Return the ``host:port`` of the node's *kind* listener: ``rest``, ``peer``, …"""
         return str(self.ready["addresses"][kind])
 
     def report(self) -> Report:
-        """The report of this boot; waits for the node to have kept it.
-
-        Raises:
-          BenchError: it keeps none.
-        """
+        """Wait for the report of this boot and return it; raise BenchError on timeout."""
         store = ReportStore(DataDirectory(self.data_dir))
         give_up = time.monotonic() + _DEADLINE
         while time.monotonic() < give_up:
@@ -118,19 +114,19 @@ class Boot:
                 if str(self.ready["boot_id"]) in path.name:
                     return store.read(path)
             time.sleep(0.005)
-        raise BenchError("the node kept no report of its boot")
+        raise BenchError("timed out waiting for the node's boot report")
 
     def resident_mib(self) -> float:
         for line in Path(f"/proc/{self.process.pid}/status").read_text().splitlines():
             if line.startswith("VmRSS:"):
                 return int(line.split()[1]) / 1024
-        raise BenchError("the node has no resident memory")
+        raise BenchError("cannot read the node's resident memory (VmRSS)")
 
     def stop(self) -> float:
         """SIGTERM; seconds until the process is gone.
 
         Raises:
-          BenchError: it did not end, or not with exit code 0.
+          BenchError: the node did not exit, or its exit code was not 0.
         """
         began = time.monotonic()
         self.process.send_signal(signal.SIGTERM)
@@ -159,6 +155,8 @@ class Boot:
 
 
 def cpu_seconds(pid: int) -> float:
-    """User and system time of *pid*, all its threads, living or dead, to the nanosecond: the
-    kernel's CPU clock of another process (clock_getcpuclockid(3) spells its id so)."""
+    """Return the user and system CPU time of process *pid*, including exited threads.
+
+    The clock id is encoded as by clock_getcpuclockid(3); the resolution is a nanosecond.
+    """
     return time.clock_gettime((~pid << 3) | 2)

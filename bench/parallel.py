@@ -1,7 +1,7 @@
-"""What each schedule gets out of a graph, against what the graph allows.
+"""Speed-up of each boot schedule against the limit set by the dependency graph.
 
-The components really sleep, in the real engine. ``limit`` = sum of work / critical path is the most
-any schedule can gain over one after the other; ``efficiency`` = speed-up / limit.
+The components sleep in the real engine. ``limit`` = total work / critical path is the highest
+possible speed-up over a sequential boot; ``efficiency`` = speed-up / limit.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ def measure(args: argparse.Namespace) -> dict[str, Any]:
 
 
 def _booted_node() -> Graph:
-    """The node's graph with the times of its second boot: the first one makes keys."""
+    """Return a real node's component graph, timed on its second boot (the first creates keys)."""
     say("node ")
     with tempfile.TemporaryDirectory(prefix="novacron-bench-") as directory:
         data_dir = Path(directory) / "data"
@@ -62,7 +62,7 @@ def _measured(graph: Graph, repeat: int) -> dict[str, Any]:
     say(f"\n{graph.name} ")
     taken: dict[str, list[float]] = {schedule: [] for schedule in SCHEDULES}
     for _ in range(repeat):
-        # In turn, so that a slow moment of the machine meets every schedule.
+        # Interleave the schedules, so that host noise affects them all.
         for schedule in SCHEDULES:
             request = {
                 "graph": graph.as_json(),
@@ -76,7 +76,7 @@ def _measured(graph: Graph, repeat: int) -> dict[str, Any]:
 
 
 def figures(graph: Graph, seconds: Mapping[str, float]) -> dict[str, Any]:
-    """The bench's row for *graph*, from the median seconds of each schedule."""
+    """Return the result row for *graph*, given the median seconds of each schedule."""
     speedup = seconds["sequential"] / seconds["dataflow"]
     return {
         "name": graph.name,
@@ -125,9 +125,9 @@ def plot(result: dict[str, Any], path: Path) -> None:
         )
     for index, row in enumerate(rows):
         axes.plot([row["limit"]] * 2, [index - 0.4, index + 0.4], color="#1c2430", linewidth=2)
-    axes.plot([], [], color="#1c2430", linewidth=2, label="what the graph allows")
+    axes.plot([], [], color="#1c2430", linewidth=2, label="theoretical limit")
     axes.set_yticks(range(len(rows)), [f"{r['name']} ({r['components']})" for r in rows])
     axes.invert_yaxis()
-    axes.set_xlabel("times faster than one after the other")
+    axes.set_xlabel("speed-up over sequential boot")
     axes.legend(loc="lower right", frameon=False)
     save(figure, path, result["environment"])

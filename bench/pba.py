@@ -1,4 +1,4 @@
-"""Prediction of bandwidth on recorded links, against the usual predictors."""
+"""Bandwidth prediction on recorded link traces, against standard predictors."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ Figures = dict[str, Any]
 
 @dataclass
 class Case:
-    """A trace, judged by what is predicted after the sample *start* and each later one."""
+    """A trace and the errors of the predictions made from sample *start* onwards."""
 
     trace: Trace
     learned: int
@@ -48,7 +48,10 @@ class Case:
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
-        "--traces", type=Path, metavar="DIR", help="recorded links (default: generated ones)"
+        "--traces",
+        type=Path,
+        metavar="DIR",
+        help="recorded link traces (default: synthetic traces)",
     )
 
 
@@ -61,7 +64,7 @@ def measure(args: argparse.Namespace) -> Figures:
     except (OSError, ValueError) as exc:
         raise BenchError(str(exc)) from exc
     return {
-        "source": str(args.traces or "generated links; --traces DIR judges by real ones"),
+        "source": str(args.traces or "generated links (use --traces DIR for recorded ones)"),
         **evaluate(traces, models, card["learned"]),
         "token_bucket": pba_buckets.measure(drops),
         "deadlines": pba_deadlines.worst(traces, models, card["learned"]),
@@ -83,7 +86,9 @@ def evaluate(
         else:
             skipped.append(trace.name)
     if not sets:
-        raise BenchError("every trace is too short, or the model was trained on it; give others")
+        raise BenchError(
+            "every trace is too short or was used to train the model; pass others with --traces"
+        )
     for members in sets.values():
         said = pba_peers.predictions([case.trace.rates for case in members])
         for case, peers in zip(members, said, strict=True):
@@ -132,7 +137,7 @@ def _replay(cases: Sequence[Case], model: Model) -> None:
 
 
 def _errors(rates: Array, median: Array, mean: Array) -> Figures:
-    """In Mbit/s."""
+    """Return the MAE and RMSE at each forecast horizon, in Mbit/s."""
     found = {}
     for column, ahead in enumerate(AHEAD):
         came = rates[ahead:]
@@ -142,16 +147,16 @@ def _errors(rates: Array, median: Array, mean: Array) -> Figures:
 
 
 def _worst(cases: Sequence[Case]) -> Figures:
-    """Each figure of *cases* together, of the seed that is worst at it."""
+    """Aggregate each metric over *cases*, taking the seed that scores worst on it."""
     counts = [len(case.judged) - 1 for case in cases]
-    # Errors as shares of the mean rate, so that fast links do not decide alone.
+    # Normalise errors by the mean rate, so that fast links do not dominate.
     weights = numpy.divide(counts, [case.trace.rates.mean() / MBIT or 1.0 for case in cases])
     seeds = list(zip(*(case.seeds for case in cases), strict=True))
 
     def ratio(error: str, peer: str) -> float:
         ours = max(weights @ [figures[error] for figures in seed] for seed in seeds)
         theirs = weights @ [case.peers[peer][error] for case in cases]
-        # On a flat trace a peer may make no error at all.
+        # On a flat trace a baseline's error may be zero.
         slack = 1e-6 * sum(counts)
         return round(float(max(ours, slack) / max(theirs, slack)), 4)
 
@@ -183,7 +188,7 @@ def _mean(sets: Sequence[Figures]) -> Figures | None:
 
 
 def _microseconds(model: Model, links: int) -> int:
-    """The median processor time from the samples of one second to their forecasts."""
+    """Return the median CPU microseconds to forecast *links* links from one new sample each."""
     predictor, traces, times = Predictor(model), pba_model.generated(2, links, 100), []
     for second in range(100):
         rates = {trace.name: float(trace.rates[second]) for trace in traces}
@@ -196,7 +201,7 @@ def _microseconds(model: Model, links: int) -> int:
 def as_text(result: Figures) -> str:
     titles = (*PEERS, "best", "ar10 5s", "RMSE", "band", "5 s", "30 s")
     lines = [
-        f"{result['source']}: error as a share of each peer's, and coverage;"
+        f"{result['source']}: error relative to each baseline, and interval coverage;"
         f" the worst of {result['seeds']} seeds",
         "",
         "".join(f"{title:>9}" for title in titles),
@@ -207,15 +212,17 @@ def as_text(result: Figures) -> str:
         lines.append("".join(f"{cell:>9}" for cell in cells) + f"  {name}")
     lines.append("")
     if result["skipped"]:
-        lines.append(f"{len(result['skipped'])} traces have too few samples that were not learned")
+        lines.append(
+            f"{len(result['skipped'])} traces skipped: too few samples outside the training data"
+        )
     if (bucket := result["token_bucket"])["drops"]:
         lines.append(
-            f"{bucket['drops']} drops of token buckets: the time is off by"
+            f"{bucket['drops']} token bucket depletions: predicted time is off by"
             f" {bucket['median_error']:.1%} (median), {bucket['worst_error']:.1%} at most"
         )
     if due := result["deadlines"]:
         lines.append(
-            f"of {due['kept_by_oracle']} deadlines that an oracle keeps, {due['kept']:.1%} are kept;"
+            f"of {due['kept_by_oracle']} deadlines that an oracle meets, {due['kept']:.1%} are met;"
             f" by weights alone {due['kept_by_weight_alone']:.1%}"
         )
     lines.append(f"one link {result['us_per_link']} µs, 64 links {result['us_per_64_links']} µs")
@@ -229,5 +236,5 @@ def plot(result: Figures, path: Path) -> None:
     figure, axes = subplots(1, 1, width=8.0, height=1.5 + 0.3 * len(sets))
     names = [f"{row['name']}, {row['part']}" for row in sets]
     axes.barh(names, [row["mae_to_simple"] - 1 for row in sets], left=1, color="#2f6fab")
-    axes.set_xlabel("MAE as a share of the best simple predictor's")
+    axes.set_xlabel("MAE relative to the best simple predictor")
     save(figure, path, result["environment"])

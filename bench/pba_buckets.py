@@ -1,4 +1,4 @@
-"""When a token bucket runs dry: each recorded drop is predicted from the others of its kind."""
+"""Predict when a token bucket empties, each recorded rate drop from the other similar ones."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class Drop(NamedTuple):
 
 
 def read_drops(path: Path) -> list[Drop]:
-    """Uta et al. note each drop in a file of one line, and again at the end of the run's log."""
+    """Read the rate drops that Uta et al. record in one-line files and at the end of run logs."""
     ends = ["\n".join(read_lines(file)[-40:]) for file in files(path).values()]
     summaries, logs = (
         Counter(Drop(*map(float, match.groups())) for end in ends if (match := form.search(end)))
@@ -40,7 +40,7 @@ def read_drops(path: Path) -> list[Drop]:
 def measure(drops: list[Drop]) -> dict[str, Any]:
     errors = []
     for at, drop in enumerate(drops):
-        # The rate of refill tells the types of machines apart.
+        # The refill rate identifies the instance type.
         others = [
             other
             for other in drops[:at] + drops[at + 1 :]

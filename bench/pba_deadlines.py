@@ -1,8 +1,8 @@
-"""Three transfers on a link from a trace, one of them with a deadline: how often is it kept?
+"""Measure how often a transfer meets its deadline on a traced link shared with two others.
 
-The node's predictor and allocator run second by second; the link is a fluid that is shared by weight
-below the limits they set. The oracle knows the trace, and keeps every deadline that the whole link can.
-The peer is the link shared by weight alone.
+The node's predictor and allocator run second by second. The link is a fluid model, shared by weight
+within the limits they set. The oracle knows the trace and meets every deadline that the whole link
+could. The baseline shares the link by weight alone.
 """
 
 from __future__ import annotations
@@ -21,16 +21,14 @@ from novacron.dwcp.pba.predictor import Predictor
 from novacron.dwcp.pba.traces import Trace
 
 BEFORE = 30
-"""Seconds of the trace that the predictor sees first."""
 SHORTEST, LONGEST = 20, 120
-"""Seconds to the deadline."""
 DEMAND = (0.1, 1.0)
-"""The size of the transfer, as a part of what the link would carry if it stayed as it was before."""
+"""Range of transfer sizes, relative to what the link would carry at its warm-up rate."""
 WEIGHTS = (16, 4, 1)
 
 
 class Replay:
-    """The first of the three has the deadline; the others never end."""
+    """Three simulated transfers on one link: the first has a deadline, the others never end."""
 
     def __init__(self, trace: Trace, chance: random.Random) -> None:
         self.seconds = chance.randint(SHORTEST, min(LONGEST, len(trace.rates) - BEFORE))
@@ -44,7 +42,7 @@ class Replay:
         self._allocator = Allocator()
 
     def step(self, second: int, known: Prediction) -> None:
-        """One second, of which only those before it are known."""
+        """Simulate one second, given the prediction made from the earlier ones."""
         claims = [Claim(weight) for weight in self.weights]
         claims[0] = Claim(self.weights[0], self.left, BEFORE + self.seconds - second)
         limits = self._allocator.limits(
@@ -70,7 +68,7 @@ def _carry(rate: float, weights: Sequence[int], limits: Sequence[int]) -> list[f
 def worst(
     traces: Sequence[Trace], models: Sequence[Model], learned: Sequence[Mapping[str, Any]]
 ) -> dict[str, Any] | None:
-    """Of the *models*, each with replays of its own, on what they have not *learned*."""
+    """Return the deadline results of the worst of *models*, on samples not used in training."""
     unseen = [replace(one, rates=one.rates[seen(one.rates, learned) :]) for one in traces]
     replays = min(300, sum(len(one.rates) for one in unseen) // SHORTEST)
     found = [measure(unseen, model, seed=n, replays=replays) for n, model in enumerate(models)]
@@ -80,7 +78,7 @@ def worst(
 def measure(
     traces: Sequence[Trace], model: Model | None, *, seed: int = 0, replays: int = 300
 ) -> dict[str, Any] | None:
-    """None where no trace is long enough."""
+    """Return the share of deadlines met in random replays, or None if no replay is feasible."""
     chance = random.Random(seed)
     usable = [trace for trace in traces if len(trace.rates) >= BEFORE + SHORTEST]
     drawn = [Replay(chance.choice(usable), chance) for _ in range(replays if usable else 0)]

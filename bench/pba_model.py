@@ -19,12 +19,12 @@ from novacron.dwcp.pba.traces import Trace, digest, read_traces
 from novacron.dwcp.pba.training import learned_length, train
 
 CARD = Path(novacron.__file__).parent / "ml" / "shipped" / "bandwidth.json"
-# By seed. The first ships; the others show that its figures are not luck.
+# One file per seed. The first is shipped; the others show that its results are reproducible.
 WEIGHTS = (
     CARD.with_suffix(".npz"),
     *(Path(__file__).parent / "data" / f"bandwidth-seed-{seed}.npz" for seed in (1, 2)),
 )
-# Only sets whose licences allow a model of them to be shipped.
+# Only data sets whose licences allow shipping a model trained on them.
 SETS = ("nyu_mets", "abr_cooked/norway_3g", "abr_cooked/oboe", "ec2_token_bucket/raw")
 DATA = (
     "NYU-METS LTE traces (Mei et al., PAM 2019), Norway 3G (Riiser et al., MMSys 2013), Oboe"
@@ -39,7 +39,7 @@ OPENING = 16
 
 
 def generated(seed: int, count: int, seconds: int) -> list[Trace]:
-    """Wired links, which the public sets lack: a capacity, flows that come and go, noise and dips."""
+    """Generate traces of wired links (absent from the public sets) with cross traffic and dips."""
     random = numpy.random.default_rng(seed)
     traces = []
     for number in range(count):
@@ -59,15 +59,15 @@ def load(path: Path) -> Model:
 
 
 def entry(trace: Trace) -> dict[str, Any]:
-    """What a card records of a trace that was given to `train`."""
+    """Return the model card's record of a training trace."""
     learned = trace.rates[: learned_length(len(trace.rates))]
     return {"length": len(learned), "digest": digest(learned), "opening": digest(learned[:OPENING])}
 
 
 def seen(rates: Array, entries: Sequence[Mapping[str, Any]]) -> int:
-    """How many samples at the beginning of *rates* the model of a card has learned from."""
+    """Return how many leading samples of *rates* were in the model's training data."""
     opening = digest(rates[:OPENING])
-    # A shortened copy is known by its opening alone, unless any steady link might open like that.
+    # A truncated copy is matched by its prefix alone, unless any steady link could have it.
     distinct = len(set(rates[:OPENING])) > OPENING // 2
     lengths = [
         min(row["length"], len(rates))
@@ -84,7 +84,7 @@ def seen(rates: Array, entries: Sequence[Mapping[str, Any]]) -> int:
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m bench.pba_model", description=__doc__)
-    parser.add_argument("directory", type=Path, help=f"holds {', '.join(SETS)}")
+    parser.add_argument("directory", type=Path, help=f"directory that contains {', '.join(SETS)}")
     directory = parser.parse_args().directory
     traces = {trace.name: trace for trace in generated(0, 40, 400)}
     for name in SETS:
@@ -93,7 +93,7 @@ def main() -> None:
         except (OSError, ValueError) as exc:
             parser.error(str(exc))
         for number, trace in enumerate(found):
-            # Every third stays unseen, except of the five lines that have published figures.
+            # Hold out every third trace, except on the five routes with published results.
             wanted = number % 3 != 2 or trace.name.startswith("d2_")
             if wanted and learned_length(len(trace.rates)):
                 traces[f"{name}/{trace.name}"] = trace

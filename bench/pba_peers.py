@@ -1,6 +1,6 @@
-"""The predictors that PBA is measured against. They share no code with its experts.
+"""Baseline bandwidth predictors for the PBA benchmark. They share no code with PBA.
 
-Each gives an array with a row for each sample: what it then says of 1 and of 5 samples later.
+Each returns an array with one row per sample: its forecasts 1 and 5 samples ahead.
 """
 
 from __future__ import annotations
@@ -15,12 +15,12 @@ from novacron.dwcp.pba.experts import Array
 AHEAD = (1, 5)
 ORDER = 10
 GAINS = numpy.linspace(0.05, 1, 20)
-# A fit on fewer samples of its own would be too easy to beat, and borrows from the rest of the set.
+# A fit on fewer samples would be too easy to beat, so it borrows from the rest of the set.
 ENOUGH = 2000
 
 
 def predictions(series: Sequence[Array]) -> list[dict[str, Array]]:
-    """For each series of a set. AR(10) and EWMA are fitted anew after each fifth, on what came before."""
+    """Return each baseline's forecasts per series, refitting AR(10) and EWMA after each fifth."""
     scales = [rates[: max(len(rates) // 5, 1)].mean() or 1.0 for rates in series]
     scaled = [rates / scale for rates, scale in zip(series, scales, strict=True)]
     lags, averages = [_lags(rates) for rates in scaled], [_averages(rates) for rates in scaled]
@@ -73,13 +73,13 @@ def _pooled(sums: Sequence[Array], counts: Sequence[int]) -> Array:
 
 
 def _solve(moments: Array) -> Array:
-    """Least squares, with a slight pull towards the last value."""
+    """Solve the least-squares equations, regularised slightly towards the last value."""
     ridge = (1e-3 + 1e-9 * moments[:, :1, :1]) * numpy.eye(ORDER + 1)
     return numpy.linalg.solve(moments[..., :-1] + ridge, moments[..., -1:] + ridge[..., :1])[..., 0]
 
 
 def _rls(rows: Array, ahead: int, memory: float = 0.999) -> Array:
-    """Recursive least squares, by the normal equations that its recursion solves."""
+    """Forecast with recursive least squares, computed through the equivalent normal equations."""
     said = rows[:, 0].copy()
     past, both = rows[:-ahead], numpy.column_stack([rows[:-ahead], rows[ahead:, 0]])
     moments = numpy.eye(ORDER + 1, ORDER + 2)[None]

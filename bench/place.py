@@ -1,9 +1,8 @@
-"""Where virtual machines are put, by how many hosts that takes: a real trace is replayed on hosts that are
-all alike, and those are counted that have a machine.
+"""VM placement: hosts in use when a real trace is replayed on identical hosts.
 
-The baselines share no code with the product. The oracle knows how long each machine will live, and shows what
-a learned score can win at most; the shuffled control believes the same lifetimes of the wrong machines.
-Survival curves are judged on machines and on a time that they have not seen.
+The baselines share no code with the product. The oracle knows each VM's lifetime and bounds what a
+learned score can gain; the shuffled control assigns the same lifetimes to the wrong VMs. Survival
+curves are evaluated on held-out VMs and a held-out period.
 """
 
 from __future__ import annotations
@@ -30,26 +29,25 @@ from novacron.placement.hosts import CPUS, MEMORY, Host, Need
 from novacron.placement.lifetimes import Curves, Lives, Outlook, kind_of
 
 CPUS_EACH, MEMORY_EACH = 40.0, 256.0
-"""Of a host, the memory in GB."""
 STEP = 300.0
-"""Seconds between two looks at the hosts: what the trace knows of time."""
+"""Interval between host counts: the time resolution of the trace."""
 WARM_UP = 0.5
-"""Part of the time in which the hosts fill, and nothing is counted."""
+"""The part of the trace during which the hosts fill and nothing is counted."""
 EXTENSIONS = [hours * 3600.0 for hours in (0, 0.5, 1, 2, 4, 8, 16, 24, 48, 96)]
-"""Steps in which a host has to be kept longer for one more machine."""
+"""Bucket bounds for how much longer one more VM keeps a host in use."""
 CONTROLS = ("unlearned", "oracle", "shuffled", "shuffled_labels", "noisy")
 PLACERS = ("default", "first_fit", "best_fit", *CONTROLS)
 
 
 class Placer(Protocol):
     def put(self, vm: int) -> int | None:
-        """The host that takes the machine of that number; None: there is none."""
+        """Place VM number *vm* and return its host, or None if no host has room."""
         ...
 
     def take(self, vm: int, host: int) -> None: ...
 
     def age(self, now: float) -> None:
-        """Time has passed."""
+        """Advance the simulated time to *now*."""
         return
 
 
@@ -59,9 +57,11 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         type=Path,
         default=INCLUDED,
         metavar="FILE",
-        help="file of sizes in the format of bench/data/azure_v1_vm (default: the one there)",
+        help="VM size trace in the format of bench/data/azure_v1_vm (default: the included trace)",
     )
-    parser.add_argument("--hosts", type=int, default=1200, help="how many (default: %(default)s)")
+    parser.add_argument(
+        "--hosts", type=int, default=1200, help="number of hosts (default: %(default)s)"
+    )
     parser.add_argument(
         "--samples", type=int, default=3, help="random samples of the trace (default: %(default)s)"
     )
@@ -69,13 +69,13 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--share",
         type=float,
         default=0.25,
-        help="part of the trace that is in a sample (default: %(default)s)",
+        help="fraction of the trace in each sample (default: %(default)s)",
     )
     parser.add_argument(
         "--ship",
         type=Path,
         metavar="DIR",
-        help="write curves of the whole included trace there, with these figures on their card",
+        help="write survival curves fitted on the whole included trace to DIR, with these results in the model card",
     )
 
 
@@ -83,7 +83,7 @@ def measure(args: argparse.Namespace) -> dict[str, Any]:
     if args.hosts < 1 or args.samples < 1 or not 0 < args.share <= 1:
         raise BenchError("--hosts and --samples must be at least 1, --share between 0 and 1")
     batches = read(args.trace)
-    # The shipped curves have seen the included trace, under whatever name it is given.
+    # The shipped curves were trained on the included trace, so detect it by content, not by name.
     included = batches if args.trace == INCLUDED else read(INCLUDED)
     everything = [vm for batch in included for vm in batch]
     seen = batches == included
@@ -91,7 +91,7 @@ def measure(args: argparse.Namespace) -> dict[str, Any]:
     for seed in range(1, args.samples + 1):
         vms = sample(batches, args.share, seed)
         if not vms:
-            raise BenchError("there is no machine in the sample: raise --share")
+            raise BenchError("the sample contains no VMs: increase --share")
         if seen:
             judging = set(map(id, vms))
             others = [vm for batch in batches for vm in batch if id(vm) not in judging]
@@ -104,7 +104,7 @@ def measure(args: argparse.Namespace) -> dict[str, Any]:
         rows.append(_compare(vms, args.hosts, seed, curves, lives))
 
     def ratio(one: str, other: str) -> float:
-        """Of the sums: long samples count more."""
+        """Return the ratio of two placers' host counts, summed over all samples."""
         hosts: list[float] = [sum(row[name]["hosts"] for row in rows) for name in (one, other)]
         return round(hosts[0] / hosts[1], 4)
 
@@ -128,7 +128,7 @@ def measure(args: argparse.Namespace) -> dict[str, Any]:
 
 
 def known(vms: Sequence[Vm], now: float) -> Lives:
-    """What could be known of *vms* at that time."""
+    """Return the lifetimes of *vms* as observed at *now*, censored for VMs still running."""
     return Lives.of(
         [
             (
@@ -164,7 +164,7 @@ def _ship(directory: Path, vms: Sequence[Vm], figures: dict[str, float]) -> None
 def _compare(
     vms: Sequence[Vm], hosts: int, seed: int, curves: Curves, learned: Lives
 ) -> dict[str, Any]:
-    """The same machines in every way."""
+    """Replay the same VMs with every placer."""
     lives = [vm.ended - vm.created for vm in vms]
     random.Random(seed).shuffle(lives)
     wrong = [vm.created + life for vm, life in zip(vms, lives, strict=True)]
@@ -190,7 +190,7 @@ def _compare(
 
 
 def replay(vms: Sequence[Vm], placer: Placer, hosts: int) -> dict[str, float]:
-    """Hosts in use on average, machines refused, and decisions in a second."""
+    """Replay *vms* and return the mean hosts in use, VMs refused and decisions per second."""
     on = [0] * hosts
     active = refused = 0
     leaving: list[tuple[float, int, int]] = []
@@ -227,7 +227,7 @@ def replay(vms: Sequence[Vm], placer: Placer, hosts: int) -> dict[str, float]:
 
 
 class Product(Placer):
-    """What the product does without a model."""
+    """NovaCron's placement without a lifetime model."""
 
     def __init__(self, vms: Sequence[Vm], hosts: int, **options: Any) -> None:
         free = {CPUS: CPUS_EACH, MEMORY: MEMORY_EACH}
@@ -251,7 +251,7 @@ class Product(Placer):
 
 
 class Learned(Product):
-    """What the product does with survival curves."""
+    """NovaCron's placement with survival curves."""
 
     def __init__(self, vms: Sequence[Vm], hosts: int, curves: Curves) -> None:
         super().__init__(vms, hosts)
@@ -287,7 +287,7 @@ class Learned(Product):
 
 
 class Foreseeing(Product):
-    """One term before the order: how much longer a host would be in use."""
+    """Knows when VMs end, and ranks hosts first by how much longer they would stay in use."""
 
     def __init__(self, vms: Sequence[Vm], hosts: int, ends: Sequence[float]) -> None:
         super().__init__(vms, hosts, terms={"extension": self._extension})
@@ -318,7 +318,7 @@ class Foreseeing(Product):
 
 
 class Baseline(Placer):
-    """One rule among the hosts that have room."""
+    """Applies a simple *rule* to the hosts that have room."""
 
     def __init__(
         self, vms: Sequence[Vm], hosts: int, rule: Callable[[Column, Column], int]
@@ -353,9 +353,9 @@ def _tightest(room: Column, left: Column) -> int:
 
 def as_text(result: dict[str, Any]) -> str:
     lines = [
-        f"{result['trace']} on {result['hosts']} hosts: those in use, on average; curves {result['curves']}",
+        f"{result['trace']} on {result['hosts']} hosts: mean hosts in use; curves {result['curves']}",
         "",
-        f"{'machines':>9}" + "".join(f"  {name}" for name in PLACERS),
+        f"{'VMs':>9}" + "".join(f"  {name}" for name in PLACERS),
     ]
     lines += [
         f"{row['vms']:>9}"
@@ -367,7 +367,7 @@ def as_text(result: dict[str, Any]) -> str:
         f"default / first-fit  {result['to_first_fit']:.4f}",
         f"default / best-fit   {result['to_best_fit']:.4f}",
         *(f"{name + ' / first-fit':<20} {result[name + '_to_first_fit']:.4f}" for name in CONTROLS),
-        f"{result['decisions_per_second']} decisions a second",
+        f"{result['decisions_per_second']} decisions per second",
     ]
     return "\n".join(lines)
 

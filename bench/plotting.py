@@ -1,4 +1,4 @@
-"""Figures with matplotlib, which is imported only when one is asked for."""
+"""Plotting helpers; matplotlib is imported only when a plot is requested."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from bench.harness import BenchError
 
 
 def subplots(rows: int, columns: int, *, width: float, height: float) -> tuple[Any, Any]:
-    """A figure of *width* by *height* inches and its axes.
+    """Create a figure of *width* by *height* inches and return it with its axes.
 
     Raises:
       BenchError: matplotlib is not installed.
@@ -28,7 +28,7 @@ def subplots(rows: int, columns: int, *, width: float, height: float) -> tuple[A
 
 
 def save(figure: Any, path: Path, environment: dict[str, Any]) -> None:
-    """Write *figure* with the machine it was measured on as a caption."""
+    """Write *figure* to *path*, with a caption describing the benchmark host."""
     commit = (environment["commit"] or "unknown")[:10]
     caption = (
         f"{environment['cpu']}, {environment['cores']} cores, Linux {environment['kernel']}, "

@@ -1,4 +1,4 @@
-"""Programs measured from outside: what they printed, how long they took, what CPU they used."""
+"""Run programs and measure their output, elapsed time and CPU time."""
 
 from __future__ import annotations
 
@@ -30,16 +30,16 @@ _told_ports: set[int] = set()
 class Finished:
     output: str
     seconds: float
-    """From just before the fork to the end."""
+    """From just before the fork to the exit."""
     cpu_seconds: float
-    """User and system time, of its children too as far as it waited for them."""
+    """User and system time, including the children it waited for."""
 
 
 def program(name: str, package: str) -> str:
     """Where the program *name* is.
 
     Raises:
-      BenchError: it is not installed; the text names Debian's *package*.
+      BenchError: it is not installed; the message names Debian's *package*.
     """
     found = shutil.which(name)
     if found is None:
@@ -48,19 +48,19 @@ def program(name: str, package: str) -> str:
 
 
 def first_line(argv: Sequence[str]) -> str:
-    """The first line a program prints, on whichever of its outputs: its version, mostly."""
+    """Run a program and return the first line of its stdout or stderr, typically its version."""
     result = subprocess.run(argv, capture_output=True, text=True, timeout=20, check=False)
     return (result.stdout or result.stderr).partition("\n")[0].strip()
 
 
 def free_port(address: str = "127.0.0.1") -> int:
-    """For a server that takes no port 0, or is to have the same again: one that nobody has now.
+    """Return an unused TCP port, for a server that cannot bind port 0 or must keep its port.
 
-    It is let go of before it is used, so it is none that the kernel gives to whoever connects or
-    binds to port 0 (ip_local_port_range, from 32768), and none that this process was told before.
+    The port is released before use, so it is chosen below the ephemeral range (ip_local_port_range,
+    from 32768) and never returned twice in one process.
     """
     while True:
-        # Not from random, which tests give the same seed in each of their processes.
+        # Not `random`: tests seed it identically in every process.
         port = _FIRST_PORT + secrets.randbelow(_LAST_PORT - _FIRST_PORT)
         if port in _told_ports:
             continue
@@ -76,18 +76,19 @@ def free_port(address: str = "127.0.0.1") -> int:
 
 
 class Measured:
-    """A process in a group of its own, as a context manager whose end is the group's, killed if
-    need be. *prefix* goes before the program: that of another network namespace, for instance.
+    """A timed process in its own process group; as a context manager, kills the group on exit.
+
+    *prefix* is prepended to the command, e.g. to run it in another network namespace.
     """
 
     def __init__(self, argv: Sequence[str], *, prefix: Sequence[str] = ()) -> None:
-        """Starts it, without input, both outputs into one unnamed file.
+        """Start the process with no stdin, and stdout and stderr in one temporary file.
 
         Raises:
           BenchError: it cannot be started.
         """
         self.argv = [*prefix, *argv]
-        # A file takes what a pipe nobody reads would make the subject wait for.
+        # A file, because an unread pipe would block the process being measured.
         self._output = tempfile.TemporaryFile()  # noqa: SIM115  (closed in __exit__)
         self._began = time.monotonic()
         self._finished: Finished | None = None
@@ -102,7 +103,7 @@ class Measured:
             )
         except OSError as exc:
             self._output.close()
-            raise BenchError(f"{self.argv[0]} cannot be started: {exc}") from exc
+            raise BenchError(f"cannot start {self.argv[0]}: {exc}") from exc
 
     def __enter__(self) -> Self:
         return self
@@ -117,8 +118,8 @@ class Measured:
         self._output.close()
 
     def kill(self) -> None:
-        """End the process and every descendant that stayed in its group."""
-        # While the process is not reaped its number, and the group's, are nobody else's.
+        """Kill the process and every descendant still in its process group."""
+        # Until the process is reaped, its PID and group id cannot be reused.
         if self._finished is None:
             os.killpg(self._process.pid, signal.SIGKILL)
             self._reap()
@@ -131,11 +132,11 @@ class Measured:
         return self._finished
 
     def output(self) -> str:
-        """What it has printed so far."""
+        """Return the process's output so far."""
         return os.pread(self._output.fileno(), 1 << 24, 0).decode(errors="replace")
 
     def wait(self, timeout: float, *, successful: bool = True) -> Finished:
-        """Wait for its end.
+        """Wait for the process to exit and return its measurements.
 
         Raises:
           BenchError: it took more than *timeout* seconds, or failed (if *successful*).
@@ -143,7 +144,7 @@ class Measured:
         ready = self._finished is not None or self.ended(timeout)
         if not ready:
             self.kill()
-            raise BenchError(f"{self._name} took more than {timeout:g} s:\n{self._last_words}")
+            raise BenchError(f"{self._name} timed out after {timeout:g} s:\n{self._last_words}")
         finished = self._finished or self._reap()
         if successful and self._process.returncode != 0:
             raise BenchError(
@@ -152,7 +153,7 @@ class Measured:
         return finished
 
     def stop(self, timeout: float) -> Finished:
-        """Ask it to end (SIGTERM), and wait; the measurements are as good as after its own end."""
+        """Send SIGTERM, wait for the process to exit and return its measurements."""
         if self._finished is None:
             self._process.send_signal(signal.SIGTERM)
         return self.wait(timeout, successful=False)
@@ -161,29 +162,29 @@ class Measured:
         """Wait until it has printed *word*, and return all it has printed.
 
         Raises:
-          BenchError: it ended before, or did not within *timeout* seconds.
+          BenchError: the process exited first, or *timeout* seconds passed.
         """
         give_up = time.monotonic() + timeout
         while word not in (said := self.output()):
             if self.ended(_POLL_SECONDS) or time.monotonic() > give_up:
-                raise BenchError(f"{self._name} did not say {word!r}:\n{self._last_words}")
+                raise BenchError(f"{self._name} did not print {word!r}:\n{self._last_words}")
         return said
 
     def wait_childless(self, timeout: float) -> None:
         """Wait until it has waited for all its children, which then count as its CPU time.
 
         Raises:
-          BenchError: one still lives after *timeout* seconds.
+          BenchError: a child remains after *timeout* seconds.
         """
         children = Path(f"/proc/{self._process.pid}/task/{self._process.pid}/children")
         give_up = time.monotonic() + timeout
         while children.read_text():
             if time.monotonic() > give_up:
-                raise BenchError(f"{self._name} keeps a child:\n{self._last_words}")
+                raise BenchError(f"{self._name} still has a child process:\n{self._last_words}")
             time.sleep(_POLL_SECONDS)
 
     def ended(self, timeout: float = 0.0) -> bool:
-        """Whether it ends within *timeout* seconds."""
+        """Return whether the process exits within *timeout* seconds."""
         descriptor = os.pidfd_open(self._process.pid)
         try:
             return bool(select.select([descriptor], [], [], timeout)[0])

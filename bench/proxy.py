@@ -1,10 +1,10 @@
-"""A TCP proxy on the loopback that stands in for the way to a server, and for what goes wrong on it.
+"""A loopback TCP proxy that injects latency, rate limits and network faults.
 
     with Proxy(("127.0.0.1", 5432), rtt=0.025) as proxy:
         connect_to(proxy.port)
-        proxy.cut()              # every connection is reset
-        proxy.mode("silent")     # accepts, forwards nothing; what was sent is kept
-        proxy.mode("pass")       # and goes on
+        proxy.reset_connections()
+        proxy.mode("silent")     # accepts, forwards nothing; data is buffered
+        proxy.mode("pass")       # resumes forwarding
 
 It runs in a process of its own, so that neither its work nor its waits are the measured process's.
 
@@ -37,14 +37,14 @@ Mode = Literal["pass", "silent", "refuse", "garbage"]
 _DEADLINE = 120.0
 _CHUNK = 65536
 _MOST_HELD = 4 * 1024 * 1024
-"""Bytes one way may hold before its sender is not read any more: a path has no endless buffers."""
+"""Per direction; above it the sender is not read, as a real path has finite buffers."""
 _GARBAGE = bytes(range(255, -1, -1)) * 16
 _RESET = struct.pack("ii", 1, 0)
-"""SO_LINGER with no time: closing resets."""
+"""SO_LINGER with a zero timeout: closing sends a reset."""
 
 
 class Proxy:
-    """The process, as a context manager whose end is the process's."""
+    """Controls a proxy process; as a context manager, kills it on exit."""
 
     def __init__(
         self,
@@ -54,11 +54,7 @@ class Proxy:
         rate: float | None = None,
         mode: Mode = "pass",
     ) -> None:
-        """Starts it; returns when :attr:`port` listens on 127.0.0.1.
-
-        Raises:
-          BenchError: it did not start.
-        """
+        """Start the proxy and wait until it listens on :attr:`port`; raise BenchError if not."""
         self._process = subprocess.Popen(
             python("-m", "bench.proxy"),
             cwd=ROOT,
@@ -80,19 +76,19 @@ class Proxy:
         self._ask(mode=mode)
 
     def delay(self, rtt: float) -> None:
-        """Round trip in seconds, for what is sent from now on."""
+        """Set the round-trip time in seconds for data sent from now on."""
         self._ask(rtt=rtt)
 
     def throttle(self, rate: float | None) -> None:
-        """Bytes a second each way; None: no limit."""
+        """Limit each direction to *rate* bytes per second; None removes the limit."""
         self._ask(rate=rate)
 
     def cut(self) -> int:
-        """Reset every connection, on both sides; how many there were."""
+        """Reset every connection on both sides, and return how many there were."""
         return int(self._ask(cut=True)["cut"])
 
     def connections(self) -> int:
-        """Connections that clients hold now."""
+        """Return the number of open client connections."""
         return int(self._ask()["connections"])
 
     def _ask(self, **wanted: object) -> dict[str, Any]:
@@ -102,18 +98,18 @@ class Proxy:
             self._process.stdin.write(json.dumps(wanted) + "\n")
             self._process.stdin.flush()
         except OSError as exc:
-            raise BenchError("the proxy has ended") from exc
+            raise BenchError("the proxy has exited") from exc
         readable, _, _ = select.select([self._process.stdout], [], [], _DEADLINE)
         line = self._process.stdout.readline() if readable else ""
         if not line:
-            raise BenchError("the proxy does not answer")
+            raise BenchError("no response from the proxy")
         found: dict[str, Any] = json.loads(line)
         if "error" in found:
-            raise BenchError(f"the proxy: {found['error']}")
+            raise BenchError(f"proxy error: {found['error']}")
         return found
 
     def close(self) -> None:
-        """End the process, and with it every connection. Harmless when repeated."""
+        """Kill the proxy process, closing every connection. Idempotent."""
         self._process.kill()
         self._process.wait()
         for stream in (self._process.stdin, self._process.stdout):
@@ -137,7 +133,7 @@ class Proxy:
 
 
 class _Path:
-    """What all connections share."""
+    """The settings and listener shared by all connections."""
 
     def __init__(self) -> None:
         self.target = ("127.0.0.1", 0)
@@ -187,7 +183,7 @@ class _Path:
 
 
 class _Pair:
-    """One client's connection and the one to the server that belongs to it."""
+    """A client connection and its upstream connection to the server."""
 
     def __init__(
         self, path: _Path, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
@@ -200,7 +196,7 @@ class _Pair:
         if self._path.mode == "garbage":
             await self._babble()
             return
-        # What making the connection takes on a real path.
+        # Emulate the TCP handshake.
         opened = asyncio.get_running_loop().time() + self._path.rtt
         reader, writer = await asyncio.open_connection(*self._path.target)
         self._writers.append(writer)

@@ -1,4 +1,4 @@
-"""Calls to a node's REST interface that go on whatever happens, and what became of each."""
+"""Continuous load on a node's REST API, recording the outcome of every call."""
 
 from __future__ import annotations
 
@@ -14,8 +14,7 @@ from types import TracebackType
 from typing import Any, NamedTuple, Self
 
 CALL_DEADLINE = 60.0
-"""Seconds until a call is given up; many times any deadline of the node's for it, so that what passes
-this was really forgotten."""
+"""Far above the node's own timeouts, so a call that exceeds it was really lost."""
 _PAUSE = 0.02
 
 READS = ("/livez", "/readyz", "/api/v1/status", "/api/v1/health")
@@ -24,18 +23,18 @@ READS = ("/livez", "/readyz", "/api/v1/status", "/api/v1/health")
 class Outcome(NamedTuple):
     path: str
     status: int
-    """0: no answer; the connection was refused, reset or silent for :data:`CALL_DEADLINE`."""
+    """0 means no response: the connection was refused, reset or timed out."""
     seconds: float
     document: Any
     ended: float = 0.0
-    """Of ``time.monotonic()``."""
+    """A ``time.monotonic()`` value."""
 
 
 class Client:
-    """One caller with a connection of its own for each call, as a script with curl is."""
+    """A REST client that opens a new connection for each call, like curl in a script."""
 
     def __init__(self, address: str, token: str = "", *, authority: Path | None = None) -> None:
-        """*authority*: PEM file to trust; with it calls are made over TLS."""
+        """Use TLS if *authority*, the PEM file of a trusted CA, is given."""
         host, _, port = address.rpartition(":")
         self._host, self._port = host.strip("[]"), int(port)
         self._token = token
@@ -78,8 +77,7 @@ def admin_token(data: Path) -> str:
 
 
 class Load:
-    """Reads and writes through *client* until left. :attr:`acknowledged` are the ids of tokens whose
-    creation was answered with 201."""
+    """A context manager that reads and creates tokens through *client* in background threads."""
 
     def __init__(self, client: Client, *, writers: int = 2) -> None:
         self._client = client
@@ -87,7 +85,7 @@ class Load:
         self._lock = threading.Lock()
         self._outcomes: list[Outcome] = []
         self.acknowledged: dict[str, str] = {}
-        """Id to secret."""
+        """Secret by id of each token whose creation returned 201."""
         self._threads = [threading.Thread(target=self._read)]
         self._threads += [
             threading.Thread(target=self._write, args=(number,)) for number in range(writers)
@@ -130,7 +128,7 @@ class Load:
             self._outcomes.append(outcome)
 
     def first_write(self, since: float) -> float | None:
-        """When the first write that ended after *since* was acknowledged (``time.monotonic()``)."""
+        """Return the monotonic time of the first write acknowledged after *since*, if any."""
         with self._lock:
             return next(
                 (
@@ -142,14 +140,14 @@ class Load:
             )
 
     def take(self) -> list[Outcome]:
-        """What happened since the last look."""
+        """Return and clear the outcomes recorded so far."""
         with self._lock:
             taken, self._outcomes = self._outcomes, []
         return taken
 
 
 def statuses(outcomes: list[Outcome]) -> dict[str, Counter[int]]:
-    """How often each path was answered with what."""
+    """Count the HTTP status codes of each path."""
     found: dict[str, Counter[int]] = {}
     for outcome in outcomes:
         found.setdefault(outcome.path, Counter())[outcome.status] += 1
@@ -157,13 +155,13 @@ def statuses(outcomes: list[Outcome]) -> dict[str, Counter[int]]:
 
 
 def longest_silence(outcomes: list[Outcome]) -> float:
-    """Seconds of the longest time in which a caller's calls were not answered at all."""
+    """Return the longest gap between two responses, in seconds."""
     ended = sorted(outcome.ended for outcome in outcomes if outcome.status != 0)
     return max((after - before for before, after in pairwise(ended)), default=0.0)
 
 
 def slowest(outcomes: list[Outcome]) -> dict[str, float]:
-    """Seconds of the slowest call of each path."""
+    """Return the seconds taken by the slowest call to each path."""
     found: dict[str, float] = {}
     for outcome in outcomes:
         found[outcome.path] = max(found.get(outcome.path, 0.0), outcome.seconds)

@@ -1,4 +1,4 @@
-"""What several subjects were measured at, round by round."""
+"""Repeated measurements of several benchmark subjects."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from bench.harness import percentile
 
 
 class Series:
-    """Values by name and subject; the first *warm_up* of each are left out of every figure."""
+    """Values by name and subject; statistics exclude the first *warm_up* of each."""
 
     def __init__(self, warm_up: int) -> None:
         self._warm_up = warm_up
@@ -20,7 +20,7 @@ class Series:
         return percentile(self._measured(name, subject), 0.5)
 
     def iqr(self, name: str, subject: object) -> float:
-        """Distance between the quartiles: the half of the values in the middle lies within."""
+        """Return the interquartile range of the values."""
         values = self._measured(name, subject)
         return percentile(values, 0.75) - percentile(values, 0.25)
 

@@ -1,1 +1,1 @@
-"""Real servers, started privately for a measurement or a test: a context manager each."""
+"""Context managers that run private instances of real servers for benchmarks and tests."""
