@@ -1,7 +1,7 @@
-"""The state that nodes share: Raft against a bare client of etcd, gossip against Serf, and gossip simulated.
+"""Cluster state: Raft against a bare etcd client, gossip against Serf, and simulated gossip.
 
-Both clients of etcd write to the same of three members. Ours also finds out whether a change that was not answered
-was made, for which each change has a second, small key with it.
+Both etcd clients write to the same one of three members. NovaCron's also writes a small second key
+with each change, to determine whether an unacknowledged change was applied.
 """
 
 from __future__ import annotations
@@ -22,23 +22,23 @@ _WARM_UP = 1
 _SUBJECTS = ("bare", "raft")
 _PARTS = ("raft", "gossip", "simulated")
 _SIMULATED = {100: 30, 1_000: 10, 10_000: 3}
-"""Nodes, and changes among them."""
+"""Number of changes to simulate, by cluster size."""
 
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
-        "--rounds", type=int, default=7, help="samples of each, interleaved (default: 7)"
+        "--rounds", type=int, default=7, help="samples per client, interleaved (default: 7)"
     )
     parser.add_argument(
         "--seconds", type=float, default=3.0, help="length of a sample (default: 3)"
     )
-    parser.add_argument("--writers", type=int, default=16, help="writers at once (default: 16)")
+    parser.add_argument("--writers", type=int, default=16, help="concurrent writers (default: 16)")
     parser.add_argument(
         "--bytes", type=int, default=2048, help="size of each value (default: 2048)"
     )
-    parser.add_argument("--nodes", type=int, default=8, help="that gossip, 2 to 32 (default: 8)")
-    parser.add_argument("--changes", type=int, default=100, help="that go by gossip (default: 100)")
-    parser.add_argument("--only", choices=_PARTS, help="measure this part alone")
+    parser.add_argument("--nodes", type=int, default=8, help="gossip nodes, 2 to 32 (default: 8)")
+    parser.add_argument("--changes", type=int, default=100, help="changes to gossip (default: 100)")
+    parser.add_argument("--only", choices=_PARTS, help="measure only this part")
 
 
 def measure(args: argparse.Namespace) -> dict[str, Any]:
@@ -47,13 +47,13 @@ def measure(args: argparse.Namespace) -> dict[str, Any]:
     parts = (args.only,) if args.only else _PARTS
     result = _raft(args) if "raft" in parts else {}
     if "gossip" in parts:
-        why = obstacle() if shutil.which("serf") else "Serf is missing (apt-get install serf)"
+        why = obstacle() if shutil.which("serf") else "Serf is not installed (apt-get install serf)"
         if why is None:
             result["gossip"] = state_gossip.measure(args.nodes, args.changes)
         elif args.only:
             raise BenchError(why)
         else:
-            say(f"gossip is not measured: {why}\n")
+            say(f"skipping gossip: {why}\n")
     if "simulated" in parts:
         result["simulated"] = [
             simulate(nodes, loss, min(changes, args.changes))
@@ -109,11 +109,11 @@ def _raft(args: argparse.Namespace) -> dict[str, Any]:
 
 
 def _spreading(result: dict[str, Any]) -> list[tuple[str, float, float]]:
-    """What was measured of gossip, with its p50 and p99."""
+    """Return the label, p50 and p99 of each gossip propagation measurement."""
     rows = []
     if real := result.get("gossip"):
         rows.append((f"{real['nodes']} nodes", real["all_p50"], real["all_p99"]))
-        rows.append((f"{real['nodes']} agents of Serf", real["serf_p50"], real["serf_p99"]))
+        rows.append((f"{real['nodes']} Serf agents", real["serf_p50"], real["serf_p99"]))
     return rows + [
         (f"{row['nodes']:,} simulated, {row['loss']:.0%} lost", row["all_p50"], row["all_p99"])
         for row in result.get("simulated", ())
@@ -124,7 +124,9 @@ def as_text(result: dict[str, Any]) -> str:
     parts = [_raft_text(result)] if "raft" in result else []
     if rows := _spreading(result):
         lines = [f"{words:<28} {p50:8.3f} {p99:8.3f}" for words, p50, p99 in rows]
-        parts.append("\n".join([f"{'a change to all of':<28} {'p50 s':>8} {'p99 s':>8}", *lines]))
+        parts.append(
+            "\n".join([f"{'propagation to all of':<28} {'p50 s':>8} {'p99 s':>8}", *lines])
+        )
     return "\n\n".join(parts)
 
 
@@ -141,7 +143,7 @@ def _raft_text(result: dict[str, Any]) -> str:
     raft = result["raft"]
     lines += [
         "",
-        f"{raft['ratio_to_raw']:.2f} of its throughput, {raft['ratio_p99']:.2f} times its p99",
+        f"relative to the bare client: throughput {raft['ratio_to_raw']:.2f}, p99 {raft['ratio_p99']:.2f}",
     ]
     return "\n".join(lines)
 
@@ -152,8 +154,8 @@ def plot(result: dict[str, Any], path: Path) -> None:
     figure, (rates, times) = subplots(1, 2, width=11.0, height=3.0)
     if "raft" in result:
         rates.bar(["bare client", "state"], [result["bare"]["rate"], result["raft"]["rate"]])
-    rates.set_ylabel("changes a second")
+    rates.set_ylabel("changes per second")
     for words, p50, _ in _spreading(result):
         times.barh(words, p50)
-    times.set_xlabel("seconds until all have a change, median")
+    times.set_xlabel("median seconds for a change to reach all nodes")
     save(figure, path, result["environment"])

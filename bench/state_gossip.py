@@ -1,7 +1,7 @@
-"""How long a change takes to all nodes: whole nodes, and as many agents of Serf, in one network namespace.
+"""Gossip propagation time of real nodes against as many Serf agents, in one network namespace.
 
-A node is cordoned with a new reason over REST; an agent is given an event over its RPC port. The time runs from
-before that request until the last of the others has it.
+A node is cordoned with a new reason over REST; an agent is sent an event over RPC. The time runs
+from before that request until the last peer has the change.
 """
 
 from __future__ import annotations
@@ -30,17 +30,17 @@ from bench.processes import program
 _HOST = "127.0.0.1"
 _SERF_PORT = 17000
 _DEADLINE = 180.0
-"""Seconds; an agent of Serf that was missed waits for one of its full exchanges, which come every 30."""
+"""A Serf agent that missed an event waits for a full sync, which happens every 30 s."""
 _WARM_UP = 2
 _PAUSE = (0.25, 0.45)
-"""Seconds between two changes, at random: both act on timers."""
+"""Range of the pause between changes; random, because both systems run on timers."""
 
 Arrivals = dict[int, float]
-"""When a node heard of each change first, by the monotonic clock of the host."""
+"""When a node first received each change, on the host's monotonic clock."""
 
 
 class Listener(trio.abc.Instrument):
-    """In a node: notes when the reason of another node's cordon has come by gossip."""
+    """Runs inside a node and records when each peer's cordon reason arrives by gossip."""
 
     def __init__(self, path: Path) -> None:
         from novacron.orchestration.hosts.neighbours import Neighbours
@@ -63,22 +63,24 @@ def _noted(path: Path) -> Arrivals:
 
 
 class _Agent:
-    """Of Serf, with its profile for a LAN and encryption. It ends with its namespace."""
+    """A Serf agent with the LAN profile and encryption; killed with its namespace."""
 
     def __init__(self, namespace: Namespace, number: int, key: str) -> None:
         port = _SERF_PORT + 2 * number
         command = [program("serf", "serf"), "agent", f"-node={number}", f"-encrypt={key}"]
         command += [f"-bind={_HOST}:{port}", f"-rpc-addr={_HOST}:{port + 1}"]
-        # With each before it: otherwise it may take a minute until all know all.
+        # Join every earlier agent, or membership may take a minute to converge.
         command += [f"-join={_HOST}:{other}" for other in range(_SERF_PORT, port, 2)]
         namespace.spawn(command, stdout=subprocess.DEVNULL)
         with namespace.entered():
             self._socket = socket.socket()
-        _wait(lambda: self._socket.connect_ex((_HOST, port + 1)) == 0, "serf does not listen")
+        _wait(
+            lambda: self._socket.connect_ex((_HOST, port + 1)) == 0, "timed out connecting to Serf"
+        )
         self.arrivals: Arrivals = {}
         self._requests = 0
         self.send("handshake", Version=1)
-        # Not tags: an agent holds news of members back from its clients for up to three seconds.
+        # Use events, not tags: an agent delays member updates to clients by up to three seconds.
         self.send("stream", Type="user")
         self._reader = threading.Thread(target=self._read)
         self._reader.start()
@@ -109,8 +111,10 @@ def _wait(condition: Callable[[], object], failure: str) -> None:
 
 
 def to_all(began: Sequence[float], arrivals: Sequence[Arrivals]) -> list[float]:
-    """Seconds of each change, which the nodes made in turn; infinite while one lacks it. A later change of the same
-    node stands for one that it has replaced."""
+    """Return the seconds each change took to reach all nodes; infinite if a node still lacks it.
+
+    The nodes make changes in turn. A node's later change counts for any that it superseded.
+    """
     count, never = len(arrivals), float("inf")
     return [
         max(
@@ -124,7 +128,7 @@ def to_all(began: Sequence[float], arrivals: Sequence[Arrivals]) -> list[float]:
 
 
 def measure(count: int, changes: int) -> dict[str, float]:
-    """Raises BenchError, LabError: Serf is not installed, or this is not root."""
+    """Measure gossip propagation times; raises BenchError or LabError without Serf or root."""
     with tempfile.TemporaryDirectory(prefix="novacron-gossip-") as directory, Lab() as lab:
         namespace = lab.namespace("gossip")
         key = base64.b64encode(os.urandom(32)).decode()
@@ -146,7 +150,7 @@ def measure(count: int, changes: int) -> dict[str, float]:
                 [row["status"] for row in node.ask("cluster/nodes")["nodes"]] == ["up"] * count
                 for node in ours
             ),
-            "the nodes do not find each other",
+            "timed out waiting for the nodes to discover each other",
         )
         began: dict[str, list[float]] = {"all": [], "serf": []}
 
@@ -168,7 +172,10 @@ def measure(count: int, changes: int) -> dict[str, float]:
 
         interleaved([lambda: change("all"), lambda: change("serf")], changes, _WARM_UP)
         say("\n")
-        _wait(lambda: max(map(max, seconds().values())) < _DEADLINE, "a change did not reach all")
+        _wait(
+            lambda: max(map(max, seconds().values())) < _DEADLINE,
+            "a change did not reach all nodes",
+        )
         figures = {
             f"{subject}_p{share}": round(percentile(values[_WARM_UP:], share / 100), 3)
             for subject, values in seconds().items()

@@ -1,4 +1,4 @@
-"""The core of gossip on more nodes than a host can run: real replicas, simulated time and network."""
+"""Simulate gossip on more nodes than a host can run: real replicas, simulated time and network."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from bench.harness import percentile
 from novacron.cluster.state.gossip.core import EVERY, GATHER, Changes, Members, Message, Replica
 
 DELAY = (0.005, 0.05)
-"""Seconds that a message takes, evenly spread."""
+"""Range of the uniformly distributed message delay."""
 
 
 class _Cluster:
@@ -33,7 +33,7 @@ class _Cluster:
             self._after(self._random.uniform(0, EVERY), partial(self._round, id))
 
     def spread(self) -> float:
-        """Seconds until all have a change of one of them."""
+        """Make a change on a random node and return the seconds until all nodes have it."""
         began, self._reached = self._now, 0
         self._random.choice(list(self._replicas.values())).write({"key": b"value"})
         while self._reached < len(self._replicas):
@@ -76,7 +76,7 @@ class _Cluster:
 
 
 def simulate(count: int, loss: float, changes: int) -> dict[str, float]:
-    """*changes* one after the other among *count* nodes that lose the share *loss* of their messages."""
+    """Simulate *changes* successive changes on *count* nodes with message loss rate *loss*."""
     cluster = _Cluster(count, loss)
     seconds = [cluster.spread() for _ in range(changes)]
     return {

@@ -1,7 +1,6 @@
-"""One sample of ``python -m bench state``: JSON in, JSON out. ``python -m bench.state_worker``.
+"""Worker process that takes one sample for ``python -m bench state``: JSON in, JSON out.
 
-The bare client sends what etcd's gateway needs for a put and no more, and takes the answer as it comes: no
-deadline, no second try, no word about whether it was done.
+The bare client sends a minimal put to etcd's gateway, with no timeout, retry or outcome check.
 """
 
 from __future__ import annotations
@@ -23,7 +22,6 @@ from novacron.cluster.state.etcd.member import Member
 from novacron.unix_sockets import connect
 
 _WARM_UP = 0.5
-"""Seconds before anything counts."""
 
 Put = Callable[[str, bytes], Awaitable[object]]
 

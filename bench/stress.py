@@ -1,4 +1,4 @@
-"""The engine's own cost: components that do nothing, in numbers no node has."""
+"""Boot engine overhead, measured with far more no-op components than a node has."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def measure(args: argparse.Namespace) -> dict[str, Any]:
 
 
 def no_ops(components: int, seed: int = 1) -> Graph:
-    """*components* over the four phases, each after up to two earlier ones of its phase."""
+    """Build a graph of no-op components in four phases, each with up to two dependencies."""
     source = random.Random(seed)
     nodes: list[Node] = []
     per_phase = -(-components // len(PHASES))
@@ -58,7 +58,7 @@ def _measured(size: int, repeat: int) -> dict[str, Any]:
         "start_us_per_component": round(middle("start") / size * 1e6, 2),
         "stop_us_per_component": round(middle("stop") / size * 1e6, 2),
         "peak_mib": round(middle("peak_mib"), 1),
-        # What the process held before the first component was made: interpreter and trio.
+        # Memory before the first component was created: the interpreter and Trio.
         "baseline_mib": round(middle("baseline_mib"), 1),
     }
 

@@ -1,5 +1,4 @@
-"""Virtual machines: from the request until the guest answers, against the same QEMU started by hand;
-a long list; what a machine costs the node; and a node that is restarted under running machines."""
+"""VM start time against plain QEMU, list latency, node memory per VM, and node restarts."""
 
 from __future__ import annotations
 
@@ -23,7 +22,7 @@ from bench.node import Boot
 from guest.build import GuestError, build
 
 READY = b"NovaCron guest ready"
-"""What the guest's init writes to its console when it answers."""
+"""The line that the guest's init writes to the console once it is ready."""
 DEADLINE = 300.0
 POLL = 0.002
 MEMORY = 256 * 1024**2
@@ -32,16 +31,16 @@ MEMORY_DESCRIPTOR = 3
 
 def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
-        "--runs", type=int, default=11, help="starts of each (default: %(default)s)"
+        "--runs", type=int, default=11, help="VM starts per method (default: %(default)s)"
     )
     parser.add_argument(
-        "--listed", type=int, default=1000, help="machines in the list (default: %(default)s)"
+        "--listed", type=int, default=1000, help="VMs to list (default: %(default)s)"
     )
     parser.add_argument(
         "--vms",
         type=int,
         default=4,
-        help="machines that run while the node restarts (default: %(default)s)",
+        help="VMs running while the node restarts (default: %(default)s)",
     )
     parser.add_argument(
         "--restarts", type=int, default=100, help="restarts of the node (default: %(default)s)"
@@ -49,7 +48,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 class Client:
-    """The node's REST interface as its administrator."""
+    """An administrator's client for the node's REST API."""
 
     def __init__(self, boot: Boot) -> None:
         self._base = f"http://{boot.address('rest')}/api/v1/"
@@ -70,7 +69,7 @@ class Client:
         return json.loads(self.raw(method, path, body))
 
     def task(self, method: str, path: str, body: object = None) -> Any:
-        """Start a task and wait for its end; its result."""
+        """Start a task, wait for it to finish and return its result."""
         task = self.call(method, path, body)["task"]
         while task["state"] not in ("done", "failed", "cancelled"):
             task = self.call("GET", f"tasks/{task['id']}?wait=20&version={task['version']}")
@@ -115,7 +114,7 @@ def _node(data: Path, *settings: str) -> Iterator[Boot]:
 
 
 def _upload(data: Path, kernel: Path, initrd: Path) -> None:
-    """Bring the guest's files to the node, as the command does for a machine that is not started."""
+    """Upload the guest's kernel and initrd by creating a stopped VM with the CLI."""
     command = ["vm", "create", "first", "--no-start", "--data-dir", str(data)]
     command += ["--kernel", str(kernel), "--initrd", str(initrd)]
     done = subprocess.run(
@@ -134,7 +133,7 @@ def _upload(data: Path, kernel: Path, initrd: Path) -> None:
 
 
 def _starts(client: Client, boot: Boot, runs: int) -> dict[str, Any]:
-    """Both end when the guest's init has written its line to the serial console."""
+    """Time VM starts by the node and by plain QEMU, until the guest reports ready."""
     first = client.call("GET", "vms/first")
     wanted = {
         "name": "bench",
@@ -158,7 +157,7 @@ def _starts(client: Client, boot: Boot, runs: int) -> dict[str, Any]:
     def by_hand() -> None:
         bare.append(_bare(_standing_alone(command), boot.data_dir.parent / "bare"))
 
-    by_node()  # From which the other takes its command line.
+    by_node()  # Captures the command line for plain QEMU.
     ours.clear()
     interleaved([by_node, by_hand], runs, warm_up=1, progress=_say("starts"))
     seconds, bare_seconds = percentile(ours[1:], 0.5), percentile(bare[1:], 0.5)
@@ -170,7 +169,7 @@ def _starts(client: Client, boot: Boot, runs: int) -> dict[str, Any]:
 
 
 def _standing_alone(command: list[str]) -> list[str]:
-    """The machine's own command line, without the disk that is deleted with it."""
+    """Return the VM's QEMU command line without the seed disk, which is deleted with the VM."""
     kept: list[str] = []
     for option, value in zip(command[1:], [*command[2:], ""], strict=True):
         if option.startswith("-") and not ("seed" in value and option in ("-blockdev", "-device")):
@@ -179,7 +178,7 @@ def _standing_alone(command: list[str]) -> list[str]:
 
 
 def _bare(command: list[str], folder: Path) -> float:
-    """Seconds from the start of QEMU until the guest answers."""
+    """Return the seconds from starting QEMU until the guest is ready."""
     folder.mkdir()
     memory = os.memfd_create("pc.ram")
     try:
@@ -205,21 +204,23 @@ def _bare(command: list[str], folder: Path) -> float:
 
 
 def _until_ready(log: Path) -> float:
-    """When the guest had answered."""
+    """Wait for the guest's ready line in *log* and return the monotonic time."""
     give_up = time.monotonic() + DEADLINE
     while (now := time.monotonic()) < give_up:
         with contextlib.suppress(FileNotFoundError):
             if READY in log.read_bytes():
                 return now
         time.sleep(POLL)
-    raise BenchError(f"the guest did not answer:\n{log.read_text(errors='replace')[-2000:]}")
+    raise BenchError(
+        f"timed out waiting for the guest to boot:\n{log.read_text(errors='replace')[-2000:]}"
+    )
 
 
 # --- The node's own cost ------------------------------------------------------------------------------
 
 
 def _list(client: Client, count: int) -> float:
-    """Milliseconds for a list of *count* machines, the median of 21."""
+    """Return the milliseconds needed to list *count* VMs, as the median of 21 requests."""
     wanted = {"kernel": client.call("GET", "vms/first")["kernel"], "start": False}
     have = len(client.call("GET", "vms")["vms"])
     say = _say("machines")
@@ -236,11 +237,11 @@ def _list(client: Client, count: int) -> float:
 
 
 def _memory(data: Path, settings: tuple[str, ...], count: int) -> float:
-    """MiB that the node has more for each of *count* running machines, which boot nothing."""
+    """Return the node's extra MiB of memory per running VM, over *count* VMs with no guest OS."""
     with _node(data, *settings) as boot:
         client = Client(boot)
         _run(client, "first")
-        time.sleep(2)  # What the first one makes the node import is not of one machine.
+        time.sleep(2)  # Exclude the one-off imports that the first VM triggers.
         before = boot.resident_mib()
         for number in range(count):
             _run(client, f"vm-{number}")
@@ -256,7 +257,7 @@ def _run(client: Client, name: str) -> None:
 
 
 def _restarts(data: Path, settings: tuple[str, ...], vms: int, restarts: int) -> dict[str, Any]:
-    """End the node again and again, in order and by SIGKILL in turn, and compare the machines' pids."""
+    """Restart the node repeatedly, by SIGKILL and SIGTERM in turn, and compare the VMs' PIDs."""
     with _node(data, *settings) as boot:
         for number in range(vms):
             _run(Client(boot), f"vm-{number}")
@@ -283,7 +284,7 @@ def _restarts(data: Path, settings: tuple[str, ...], vms: int, restarts: int) ->
 
 
 def _pids(client: Client) -> dict[str, int]:
-    """By name, once the node has found every machine that runs."""
+    """Return each VM's PID by name, waiting up to 10 s for the node to find them all."""
     give_up = time.monotonic() + 10
     while True:
         found = {vm["name"]: vm["pid"] for vm in client.call("GET", "vms")["vms"]}
@@ -293,7 +294,7 @@ def _pids(client: Client) -> dict[str, int]:
 
 
 def _end_machines(folder: Path) -> None:
-    """Whatever still runs below *folder*, after an error too."""
+    """Kill every process whose working directory is under *folder*."""
     for entry in Path("/proc").iterdir():
         if entry.name.isdecimal():
             with contextlib.suppress(OSError):
@@ -309,12 +310,11 @@ def as_text(result: dict[str, Any]) -> str:
     start, restart = result["start"], result["restart"]
     return "\n".join(
         [
-            f"start to answer      {start['seconds']:.3f} s, bare QEMU {start['bare_seconds']:.3f} s: "
+            f"VM start to ready     {start['seconds']:.3f} s, bare QEMU {start['bare_seconds']:.3f} s: "
             f"{start['ratio_to_bare']:.3f}",
-            f"list of machines     {result['list_1000_ms']:.1f} ms",
-            f"the node's memory    {result['node_mib_per_vm']:.3f} MiB a running machine",
-            f"restarts of the node {restart['restarts']} under {restart['vms']} machines, "
-            f"{restart['pids_changed']} with another pid, {restart['seconds']:.2f} s each",
+            f"list VMs     {result['list_1000_ms']:.1f} ms",
+            f"node memory          {result['node_mib_per_vm']:.3f} MiB per running VM",
+            f"node restarts        {restart['restarts']} with {restart['vms']} running VMs, {restart['pids_changed']} changed a VM's PID, {restart['seconds']:.2f} s each",
         ]
     )
 
@@ -325,5 +325,5 @@ def plot(result: dict[str, Any], path: Path) -> None:
     start = result["start"]
     figure, axis = subplots(1, 1, width=7.0, height=2.2)
     axis.barh(["node", "bare QEMU"], [start["seconds"], start["bare_seconds"]], height=0.6)
-    axis.set_xlabel("seconds until the guest answers")
+    axis.set_xlabel("seconds until the guest is ready")
     save(figure, path, result["environment"])

@@ -39,13 +39,13 @@ class EtcdMember:
         self.peer = f"http://127.0.0.1:{free_port()}"
         self.client = f"unix:{self.directory}/client:1"
         self.url = f"http://127.0.0.1:{free_port()}"
-        """For clients as well."""
+        """A second client endpoint, over TCP."""
         self.arguments: list[str] = list(options)
         self._process: subprocess.Popen[bytes] | None = None
 
     def start(self) -> None:
-        """Returns at once."""
-        # One that was killed leaves its socket behind, and does not take it up again.
+        """Start the etcd member without waiting for it to be ready."""
+        # A killed member leaves its socket behind and cannot bind it again.
         Path(self.client.removeprefix("unix:")).unlink(missing_ok=True)
         with (self.directory / "log").open("ab") as log:
             self._process = subprocess.Popen(
@@ -53,7 +53,7 @@ class EtcdMember:
                     program("etcd", "etcd-server"),
                     f"--name={self.name}",
                     "--data-dir=data",
-                    # 3.4 takes no path: it makes a file of this name where it runs.
+                    # etcd 3.4 takes no path: it creates this file in its working directory.
                     f"--listen-client-urls=unix://client:1,{self.url}",
                     "--advertise-client-urls=unix://client:1",
                     f"--listen-peer-urls={self.peer}",
@@ -76,14 +76,14 @@ class EtcdMember:
         self._process.send_signal(signal.SIGCONT)
 
     def kill(self) -> None:
-        """SIGKILL; :meth:`start` has it back with what it has stored."""
+        """Kill the member with SIGKILL; :meth:`start` restarts it with its data."""
         process, self._process = self._process, None
         if process is not None:
             process.kill()
             process.wait()
 
     def ask(self, path: str, body: Any) -> Any:
-        """What its gateway answers. Raises OSError, http.client.HTTPException."""
+        """POST to the member's JSON gateway; raises OSError or HTTPException on failure."""
         connection = http.client.HTTPConnection("etcd", timeout=10)
         connection.sock = socket.socket(socket.AF_UNIX)
         with contextlib.closing(connection):
@@ -94,7 +94,7 @@ class EtcdMember:
                 return json.loads(response.read())
 
     def wait_leader(self) -> None:
-        """Raises BenchError: there is none in time."""
+        """Wait until the member knows a leader; raise BenchError on timeout or exit."""
         give_up = time.monotonic() + _DEADLINE
         while time.monotonic() < give_up:
             with contextlib.suppress(OSError, http.client.HTTPException):
@@ -108,9 +108,9 @@ class EtcdMember:
 
 
 class EtcdCluster:
-    """*count* members, and what they have stored, until the end of the block.
+    """A temporary etcd cluster of *count* members, as a context manager.
 
-    Raises BenchError: it is not installed, or did not start.
+    Raises BenchError if etcd is not installed or does not start.
     """
 
     def __init__(self, count: int = 3, *options: str) -> None:
@@ -145,7 +145,7 @@ class EtcdCluster:
         shutil.rmtree(self.directory, ignore_errors=True)
 
     def leader(self) -> EtcdMember:
-        """Raises BenchError: none leads in time."""
+        """Return the current leader; raise BenchError if none is elected in time."""
         give_up = time.monotonic() + _DEADLINE
         while time.monotonic() < give_up:
             for member in self.members:
@@ -154,4 +154,4 @@ class EtcdCluster:
                     if said.get("leader", "0") == said["header"]["member_id"]:
                         return member
             time.sleep(_POLL_SECONDS)
-        raise BenchError("no member of etcd leads")
+        raise BenchError("timed out waiting for an etcd leader")

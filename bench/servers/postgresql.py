@@ -4,8 +4,8 @@
         connect(server.dsn())
         server.kill(); server.start()
 
-PostgreSQL refuses to run as root; then it runs as ``postgres``, or ``nobody`` where there is no such
-user. Its files lie in a temporary directory of its own. Everything here blocks.
+PostgreSQL refuses to run as root, so under root it runs as ``postgres``, or else ``nobody``. Its
+files are in a temporary directory. All calls block.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ _INSTALLED = Path("/usr/lib/postgresql")
 
 
 def program(name: str) -> Path:
-    """Where PostgreSQL's program *name* is: Debian keeps one directory a version, none on PATH.
+    """Return the path of a PostgreSQL executable; Debian installs them per version, off PATH.
 
     Raises:
       BenchError: it is not installed.
@@ -53,18 +53,16 @@ def program(name: str) -> Path:
 
 
 class PostgreSQL:
-    """A server as a context manager. :attr:`port` stays the same over restarts.
+    """A private PostgreSQL server, as a context manager; :attr:`port` survives restarts.
 
     Args:
-      settings: of ``postgresql.conf``, in the server's own spelling.
-      directory: where to lie instead of a temporary directory; it stays then. Everyone on the way
-        to it must be allowed to pass.
-      durable: whether it waits for the disk (fsync); off, it is only as durable as its process.
-      authority: whose server certificate it shows; a new one by default.
+      settings: ``postgresql.conf`` settings, in that file's syntax.
+      directory: used instead of a temporary one, and not removed. Must be world-traversable.
+      durable: whether fsync is on.
+      authority: the CA that issues the server certificate; a new one by default.
       names: host names and addresses the certificate is valid for.
-      standby_of: a running server whose read-only copy this one is; it follows until
-        :meth:`promote`.
-      through: port of a proxy by way of which it follows; the server's own by default.
+      standby_of: a running primary to replicate from until :meth:`promote`.
+      proxy_port: replicate through this port instead of the primary's.
     """
 
     def __init__(
@@ -99,7 +97,7 @@ class PostgreSQL:
             self._remove()
             raise
 
-    # --- Making it -------------------------------------------------------------------------------
+    # --- Setup -----------------------------------------------------------------------------------
 
     def _make(self, settings: dict[str, str], durable: bool, through: int | None) -> None:
         self.directory.chmod(0o755)
@@ -143,15 +141,13 @@ class PostgreSQL:
         self.write(path, self._configuration)
 
     def certify(self, names: Iterable[str], *, days: float = 1.0) -> None:
-        """A new certificate for the server, valid for *days* from now (negative: expired). A running
-        server takes it at :meth:`reload`."""
+        """Issue a server certificate valid for *days* (negative: expired); see :meth:`reload`."""
         certificate, key = self.authority.issue_names(names, days=days)
         self.write(self.directory / "server.pem", certificate)
         self.write(self.directory / "server.key", key)
 
     def certify_user(self, user: str) -> tuple[Path, Path]:
-        """A certificate and its key for a client that logs in as *user* (``cert`` in
-        :meth:`allow`)."""
+        """Issue a client certificate and key for *user*, for ``cert`` authentication."""
         certificate, key = self.authority.issue_names([], common_name=user)
         paths = self.directory / f"{user}.pem", self.directory / f"{user}.key"
         paths[0].write_bytes(certificate)
@@ -160,7 +156,7 @@ class PostgreSQL:
         return paths
 
     def allow(self, *lines: str) -> None:
-        """Replace ``pg_hba.conf``; taken at :meth:`reload`."""
+        """Replace ``pg_hba.conf``; takes effect at :meth:`reload`."""
         self.write(self.data / "pg_hba.conf", "".join(f"{line}\n" for line in lines).encode())
 
     def write(self, path: Path, data: bytes) -> None:
@@ -169,7 +165,7 @@ class PostgreSQL:
         if self._user is not None:
             os.chown(path, self._user.pw_uid, self._user.pw_gid)
 
-    # --- Running it ------------------------------------------------------------------------------
+    # --- Lifecycle - ------------------------------------------------------------------------------
 
     @property
     def pid(self) -> int:
@@ -185,7 +181,7 @@ class PostgreSQL:
         """Start it on the data that are there; with *wait*, return when it takes connections.
 
         Raises:
-          BenchError: it does not start.
+          BenchError: the server did not start.
         """
         with self.log.open("ab") as output:
             self._process = subprocess.Popen(
@@ -211,11 +207,11 @@ class PostgreSQL:
             time.sleep(_POLL_SECONDS)
 
     def stop(self) -> None:
-        """End sessions and stop, everything written (a fast shutdown)."""
+        """Stop the server cleanly (a fast shutdown)."""
         self._end(signal.SIGINT)
 
     def kill(self) -> None:
-        """SIGKILL to every process of it at once, as a power cut would."""
+        """Kill all server processes at once with SIGKILL, simulating a crash."""
         self._end(signal.SIGKILL)
 
     def _end(self, number: signal.Signals) -> None:
@@ -236,11 +232,11 @@ class PostgreSQL:
             self._signal(process.pid, signal.SIGKILL)
             process.wait()
         _wait_gone(family)
-        # What was killed leaves its lock, and shared memory that the next start takes over.
+        # A killed server leaves its lock file, and shared memory that the next start reuses.
         (self.data / "postmaster.pid").unlink(missing_ok=True)
 
     def pause(self) -> None:
-        """SIGSTOP to every process of it."""
+        """Pause all server processes with SIGSTOP."""
         self._signal(self.pid, signal.SIGSTOP)
         self._paused = True
 
@@ -257,7 +253,7 @@ class PostgreSQL:
         """Make a standby a server of its own; returns when it takes changes.
 
         Raises:
-          BenchError: it is none, or does not run.
+          BenchError: the server is not a running standby.
         """
         self._run("pg_ctl", "promote", "--pgdata", str(self.data), "--wait", "--silent")
 
@@ -266,10 +262,10 @@ class PostgreSQL:
         wrote that the other never got is undone (``pg_rewind``). :meth:`start` it afterwards.
 
         Raises:
-          BenchError: the two have no common past, or no way back to it is kept.
+          BenchError: the servers share no history, or the required WAL is missing.
         """
-        # Until its first checkpoint a server that was promoted says that it is on the old timeline
-        # (before PostgreSQL 16), and nothing would be undone.
+        # Before PostgreSQL 16 a promoted server reports the old timeline until its first
+        # checkpoint, and nothing would be rewound.
         primary.psql("CHECKPOINT", database="postgres")
         self._run(
             "pg_rewind",
@@ -277,28 +273,28 @@ class PostgreSQL:
             *("--source-server", primary.dsn(ca=self.ca, port=through, database="postgres")),
             PGPASSWORD=self.password,
         )
-        # It has copied the other's, port and all.
+        # pg_rewind copied the primary's configuration, including its port.
         self.write(self.data / "postgresql.conf", self._configuration)
 
     def set(self, name: str, value: str) -> None:
         """A setting for this and all later starts, taken at once where it can be.
 
         Raises:
-          BenchError: it takes no statements, or not this setting.
+          BenchError: the server is unavailable or rejects the setting.
         """
         self.psql(f"ALTER SYSTEM SET {name} = '{value}'", database="postgres")
         self.reload()
 
     def set_at_rest(self, name: str, value: str) -> None:
-        """The same for a server that does not run."""
+        """Change a setting persistently while the server is stopped."""
         path = self.data / "postgresql.auto.conf"
         self.write(path, path.read_bytes() + f"{name} = '{value}'\n".encode())
 
     def reload(self) -> None:
-        """Have it read its configuration and certificates again."""
+        """Make the server reload its configuration and certificates."""
         os.kill(self.pid, signal.SIGHUP)
 
-    # --- Using it --------------------------------------------------------------------------------
+    # --- Clients --------------------------------------------------------------------------------
 
     @property
     def log(self) -> Path:
@@ -313,7 +309,7 @@ class PostgreSQL:
         ca: Path | None = None,
         port: int | None = None,
     ) -> str:
-        """For a client with TLS and verified names, without the password."""
+        """Return a connection string with full TLS verification and no password."""
         return (
             f"host={host} port={port or self.port} dbname={database} user={user}"
             f" sslmode=verify-full sslrootcert={ca or self.ca}"
@@ -323,7 +319,7 @@ class PostgreSQL:
         """Run *sql* as the superuser; what it prints, one row a line, columns by ``|``.
 
         Raises:
-          BenchError: the server refuses it.
+          BenchError: the statement failed.
         """
         command = [str(program("psql")), self.dsn(database=database), "-qAtX"]
         result = subprocess.run(
@@ -339,16 +335,16 @@ class PostgreSQL:
         return result.stdout.strip()
 
     def create_database(self, name: str = DATABASE) -> None:
-        """A new empty database *name*; one that is there is dropped."""
+        """Create the empty database *name*, dropping any existing one."""
         self.psql(f'DROP DATABASE IF EXISTS "{name}" WITH (FORCE)', database="postgres")
         self.psql(f'CREATE DATABASE "{name}"', database="postgres")
 
-    # --- Parts -----------------------------------------------------------------------------------
+    # --- Helpers---------------------------------------------------------------------------------
 
     def _run(self, name: str, *arguments: str, **variables: str) -> None:
         result = subprocess.run(
             [str(program(name)), *arguments],
-            # Not the home of whoever started this: its files are not the other user's to read.
+            # The server's user cannot read the caller's home directory.
             env=child_environment(HOME=str(self.directory), **variables),
             cwd=self.directory,
             capture_output=True,
@@ -387,18 +383,21 @@ class PostgreSQL:
 
 
 def _user() -> pwd.struct_passwd | None:
-    """Who it runs as; None: as this process."""
+    """Return the user to run the server as, or None for the current user."""
     if os.geteuid() != 0:
         return None
     for name in ("postgres", "nobody"):
         with contextlib.suppress(KeyError):
             return pwd.getpwnam(name)
-    raise BenchError("PostgreSQL does not run as root, and there is no other user here")
+    raise BenchError("PostgreSQL cannot run as root, and neither user postgres nor nobody exists")
 
 
 def _family(postmaster: int) -> list[int]:
-    """The first process, itself first, so that it starts no more, and its children: each of them
-    makes a session of its own, and none has children."""
+    """Return the PIDs of the postmaster and its children.
+
+    The postmaster comes first, so that once signalled it forks no more. Each child has its own
+    session and no children.
+    """
     found = [postmaster]
     for entry in Path("/proc").iterdir():
         if not entry.name.isdigit():
@@ -412,13 +411,12 @@ def _family(postmaster: int) -> list[int]:
 
 
 def _wait_gone(processes: Iterable[int]) -> None:
-    """What was orphaned by a kill is reaped by somebody else: its shared memory and its port are
-    free when it is no more, or but a zombie."""
+    """Wait until *processes* have exited or are zombies, freeing shared memory and the port."""
     give_up = time.monotonic() + _DEADLINE
     for process in processes:
         while _lives(process):
             if time.monotonic() > give_up:
-                raise BenchError(f"process {process} of PostgreSQL does not end")
+                raise BenchError(f"timed out waiting for PostgreSQL process {process} to exit")
             time.sleep(_POLL_SECONDS)
 
 

@@ -1,9 +1,9 @@
-"""Two PostgreSQL servers, one of which follows the other, and what an operator does with them.
+"""A PostgreSQL primary and standby, with fail-over and network fault operations.
 
     with PostgresqlPair(synchronous=True) as pair:
         pair.primary.kill()
         pair.promote()       # the standby is the primary now, and alone
-        pair.rejoin()        # and the other one follows it
+        pair.rejoin()        # the old primary becomes its standby
 
 Who is allowed to write is not decided here: no server is stopped by another's promotion.
 """
@@ -22,21 +22,22 @@ from bench.servers.postgresql import PostgreSQL
 _DEADLINE = 300.0
 _POLL_SECONDS = 0.02
 _SETTINGS = {
-    # So that a former primary can be taken back to where the two parted (pg_rewind).
+    # Lets pg_rewind roll a former primary back to the point of divergence.
     "wal_log_hints": "on",
     "wal_keep_size": "'256MB'",
     "hot_standby": "on",
-    # A standby looks for its primary again soon: five seconds would be most of a round.
+    # Reconnect quickly: the default of five seconds would dominate a round.
     "wal_retrieve_retry_interval": "'200ms'",
 }
 _NAMES = "synchronous_standby_names"
 
 
 class PostgresqlPair:
-    """As a context manager. *rtt*: round trip between the two, in seconds.
+    """A replicating PostgreSQL primary and standby, as a context manager.
 
     Args:
-      synchronous: a commit is answered when both have it, as long as both are there.
+      synchronous: commits wait for the standby, as long as there is one.
+      rtt: round-trip time between the servers, in seconds.
     """
 
     def __init__(self, *, synchronous: bool, rtt: float = 0.0, durable: bool = True) -> None:
@@ -45,9 +46,8 @@ class PostgresqlPair:
         self._durable = durable
         self._stack = contextlib.ExitStack()
         self._ways: dict[int, Proxy] = {}
-        """To each server's port, for the other server."""
+        """The replication proxy in front of each server, by server port."""
         self.is_apart = False
-        """Whether :meth:`rejoin` is needed before one follows the other again."""
 
     def __enter__(self) -> Self:
         with contextlib.ExitStack() as stack:
@@ -81,7 +81,7 @@ class PostgresqlPair:
         self._ways[server.port] = stack.enter_context(way)
 
     def promote(self) -> None:
-        """The standby takes changes from now on, without waiting for another; returns when it does."""
+        """Promote the standby to a primary with no synchronous standby, and wait for it."""
         self.is_apart = True
         self.standby.promote()
         self.primary, self.standby = self.standby, self.primary
@@ -89,18 +89,18 @@ class PostgresqlPair:
             self.primary.set(_NAMES, "")
 
     def stall(self) -> None:
-        """What is sent between the two is held on the way, until it is lost or :meth:`part`."""
+        """Hold replication traffic in the proxies until it is dropped or :meth:`partition`."""
         for way in self._ways.values():
             way.mode("silent")
 
     def lose(self) -> None:
-        """What is on the way is lost; the way is free again."""
+        """Drop the replication traffic in flight, then forward normally again."""
         for way in self._ways.values():
             way.cut()
             way.mode("pass")
 
     def part(self) -> None:
-        """Nothing passes between the two any more, until :meth:`rejoin`."""
+        """Block all traffic between the two servers until :meth:`rejoin`."""
         self.is_apart = True
         for way in self._ways.values():
             way.mode("refuse")
@@ -111,7 +111,7 @@ class PostgresqlPair:
         for it where they shall.
 
         Raises:
-          BenchError: it does not.
+          BenchError: replication did not start.
         """
         for way in self._ways.values():
             way.mode("pass")
@@ -132,11 +132,12 @@ class PostgresqlPair:
         query = f"SELECT count(*) FROM pg_stat_replication WHERE {condition}"
         while self.primary.psql(query, database="postgres") != "1":
             if time.monotonic() > give_up or not self.standby.running:
-                raise BenchError(f"no standby follows:\n{self.standby.log.read_text()[-2000:]}")
+                raise BenchError(
+                    f"the standby is not replicating:\n{self.standby.log.read_text()[-2000:]}"
+                )
             time.sleep(_POLL_SECONDS)
 
     def return_alone(self) -> None:
-        """Start the former primary as it was left: it takes changes, and waits for nobody to have them
-        too. Two servers take changes then."""
+        """Restart the former primary without a standby, so that both servers accept writes."""
         self.standby.set_at_rest(_NAMES, "")
         self.standby.start()

@@ -6,8 +6,8 @@
         server.resume()
         server.restart()    # SIGKILL, then a new process on the same port
 
-It keeps nothing unless *durable*, and has a control connection of its own on a Unix socket, which
-neither TLS, nor users, nor the network's faults concern: :meth:`command`.
+Data is persisted only if *durable*. :meth:`command` uses a control connection on a Unix socket,
+unaffected by TLS, ACL users and network faults.
 """
 
 from __future__ import annotations
@@ -35,18 +35,18 @@ Reply = str | int | bytes | None | list["Reply"]
 _DEADLINE = 120.0
 _POLL_SECONDS = 0.002
 _TURNS = 5
-"""Another process may take the port that was free a moment ago: then another one is tried."""
+"""Another process may take the chosen port first; each attempt picks a new one."""
 
 
 class RedisServer:
-    """The process, as a context manager whose end is the process's and its directory's.
+    """A private redis-server; as a context manager, kills it and removes its directory on exit.
 
     Args:
-      tls: serve TLS alone on :attr:`port`, with :attr:`tls`'s certificate; a client needs none.
-      users: ACL users by name: password and rules (``~keys &channels +commands``). With any, the
-        default user is off, so that nobody gets in without credentials.
-      durable: append-only file, synced before each answer, kept over :meth:`restart`.
-      config: further directives, one a line: ``"maxmemory 2mb"``.
+      tls: serve only TLS on :attr:`port`; client certificates are optional.
+      users: password and ACL rules (``~keys &channels +commands``) by user name. If any are
+        given, the default user is disabled.
+      durable: use an append-only file, synced before each reply, that survives :meth:`restart`.
+      config: extra directives, e.g. ``"maxmemory 2mb"``.
     """
 
     def __init__(
@@ -57,7 +57,7 @@ class RedisServer:
         durable: bool = False,
         config: Sequence[str] = (),
     ) -> None:
-        """Starts it; returns when it answers.
+        """Start the server and wait until it responds.
 
         Raises:
           BenchError: it is not installed, or did not start.
@@ -84,13 +84,13 @@ class RedisServer:
 
     @property
     def pid(self) -> int:
-        """Raises :class:`BenchError` while it does not run."""
+        """The server's PID; raises :class:`BenchError` if it is not running."""
         if self._process is None:
-            raise BenchError("redis-server does not run")
+            raise BenchError("redis-server is not running")
         return self._process.pid
 
     def start(self) -> None:
-        """Start it, on the port it had before, and wait until it answers. Harmless while it runs.
+        """Start the server on its previous port, unless running, and wait until it responds.
 
         Raises:
           BenchError: it did not start.
@@ -168,7 +168,7 @@ class RedisServer:
             time.sleep(_POLL_SECONDS)
 
     def stop(self) -> None:
-        """End it in order (SIGTERM). Harmless while it does not run."""
+        """Stop the server cleanly with SIGTERM, if it is running."""
         if self._process is None:
             return
         self.resume()
@@ -181,7 +181,7 @@ class RedisServer:
         self._process = None
 
     def kill(self) -> None:
-        """End it at once (SIGKILL). Harmless while it does not run."""
+        """Kill the server with SIGKILL, if it is running."""
         if self._process is None:
             return
         self._process.kill()
@@ -190,31 +190,31 @@ class RedisServer:
         self._stopped = False
 
     def pause(self) -> None:
-        """SIGSTOP: the kernel goes on accepting connections and bytes, and nobody answers."""
+        """Pause the server with SIGSTOP; the kernel still accepts connections and data."""
         os.kill(self.pid, signal.SIGSTOP)
         self._stopped = True
 
     def resume(self) -> None:
-        """SIGCONT. Harmless while it is not paused."""
+        """Resume the server with SIGCONT, if it is paused."""
         if self._process is not None and self._stopped:
             os.kill(self.pid, signal.SIGCONT)
         self._stopped = False
 
     def restart(self) -> None:
-        """Kill it, and start it on the same port."""
+        """Kill the server and start it on the same port."""
         self.kill()
         self.start()
 
     def log(self) -> str:
-        """What it has written."""
+        """Return the server's log."""
         path = self.directory / "redis.log"
         return path.read_text(errors="replace") if path.exists() else ""
 
     def command(self, *words: str | bytes | int) -> Reply:
-        """Send one command over the control connection, as a user that may do everything.
+        """Send one command over the control connection, with full permissions.
 
-        Status lines are text, values bytes. Raises :class:`BenchError` for an error's answer, OSError
-        where it does not answer within some seconds.
+        Status replies are str, values bytes. Raises BenchError on an error reply, OSError on
+        timeout.
         """
         with socket.socket(socket.AF_UNIX) as connection:
             connection.settimeout(_DEADLINE)
@@ -225,7 +225,7 @@ class RedisServer:
                 return _decode(stream)
 
     def close(self) -> None:
-        """End the process and remove its directory. Harmless when repeated."""
+        """Kill the server and remove its directory. Idempotent."""
         self.kill()
         shutil.rmtree(self.directory, ignore_errors=True)
 
@@ -242,7 +242,7 @@ class RedisServer:
 
 
 def _encode(*words: str | bytes | int) -> bytes:
-    """A command in RESP, https://redis.io/docs/latest/develop/reference/protocol-spec/."""
+    """Encode a command in RESP (https://redis.io/docs/latest/develop/reference/protocol-spec/)."""
     packed = [word if isinstance(word, bytes) else str(word).encode() for word in words]
     return b"*%d\r\n" % len(packed) + b"".join(b"$%d\r\n%s\r\n" % (len(w), w) for w in packed)
 
@@ -263,4 +263,4 @@ def _decode(stream: BinaryIO) -> Reply:
             return None if rest == b"-1" else stream.read(int(rest) + 2)[:-2]
         case b"*":
             return [_decode(stream) for _ in range(int(rest))]
-    raise BenchError(f"redis-server answered {line!r}")
+    raise BenchError(f"unexpected reply from redis-server: {line!r}")

@@ -1,4 +1,4 @@
-"""A private hardware module in software: SoftHSM, from Debian's package, with a token of its own.
+"""A private SoftHSM token (Debian: softhsm2) that stands in for a hardware security module.
 
     with SoftHsm() as hsm:
         os.environ.update(hsm.environment)
@@ -30,7 +30,7 @@ _MODULES = (
 
 
 def module() -> Path:
-    """Where the shared library is.
+    """Return the path of the SoftHSM shared library.
 
     Raises:
       BenchError: it is not installed.
@@ -42,11 +42,9 @@ def module() -> Path:
 
 
 class SoftHsm:
-    """A token as a context manager.
+    """A SoftHSM token named *label*, as a context manager.
 
-    Args:
-      label: of the token.
-      directory: where to lie instead of a temporary directory; it stays then.
+    A given *directory* is used instead of a temporary one, and is not removed.
     """
 
     def __init__(self, label: str = "novacron", *, directory: Path | None = None) -> None:
@@ -98,26 +96,26 @@ class SoftHsm:
 
     @property
     def environment(self) -> dict[str, str]:
-        """What a process needs to find this token."""
+        """The environment variables that a process needs to find this token."""
         return {"SOFTHSM2_CONF": str(self._configuration)}
 
     @property
     def reference(self) -> str:
-        """A master key in it."""
+        """The PKCS #11 URI of a master key in this token."""
         return f"pkcs11:token={self.label};object=master"
 
     @property
     def settings(self) -> dict[str, str]:
-        """The section ``security`` of a node that uses it, but for the master key itself."""
+        """The ``security`` settings of a node that uses this token, except the master key."""
         return {"pkcs11_module": str(self.module), "pkcs11_pin": f"file:{self.pin_file}"}
 
     def remove(self) -> None:
-        """No process that looks from now on finds a token."""
+        """Simulate unplugging the HSM: later look-ups find no token."""
         (self.directory / "tokens").rename(self.directory / "removed")
         (self.directory / "tokens").mkdir()
 
     def insert(self) -> None:
-        """The token is back, with what was in it."""
+        """Restore the removed token with its contents."""
         (self.directory / "tokens").rmdir()
         (self.directory / "removed").rename(self.directory / "tokens")
 

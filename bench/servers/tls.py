@@ -1,4 +1,4 @@
-"""Certificates of a private server, in files."""
+"""TLS certificate files for a private test server."""
 
 from __future__ import annotations
 
@@ -11,10 +11,9 @@ NAMES = ("localhost", "127.0.0.1")
 
 
 class Tls:
-    """An authority and what it issued, below *directory*.
+    """A CA and the certificates it issued, as PEM files in *directory*.
 
-    :attr:`ca_certificate`, :attr:`certificate` and :attr:`private_key` are PEM files; the latter two
-    are the server's, for :data:`NAMES`, good for a day.
+    :attr:`certificate` and :attr:`private_key` are the server's, valid a day for :data:`NAMES`.
     """
 
     def __init__(self, directory: Path) -> None:
@@ -28,8 +27,10 @@ class Tls:
     def issue(
         self, name: str, *, names: Sequence[str] = NAMES, days: float = 1.0
     ) -> tuple[Path, Path]:
-        """Write ``NAME.pem`` and ``NAME.key`` for the host *names* (addresses too), or over them.
-        Negative *days* make one that expired that long ago."""
+        """Write or replace ``NAME.pem`` and ``NAME.key`` for the host names or addresses *names*.
+
+        Negative *days* give a certificate that expired that long ago.
+        """
         certificate, key = self._authority.issue_names(names, common_name=name, days=days)
         paths = self._directory / f"{name}.pem", self._directory / f"{name}.key"
         paths[0].write_bytes(certificate)
