@@ -1,4 +1,4 @@
-"""Traces of virtual machines: when each was created, its size, how long it lived."""
+"""VM traces: the creation time, size and lifetime of each VM."""
 
 from __future__ import annotations
 
@@ -14,25 +14,26 @@ from novacron.record import Record
 
 INCLUDED = Path(__file__).parent / "data" / "azure_v1_vm" / "v1.dev.txt.xz"
 SEPARATOR = "|"
-"""Between two batches, each of which one customer created at once."""
+"""Separates batches; a batch is the VMs that one customer created at once."""
 
 
 class Vm(Record):
     created: float
     """In seconds."""
     ended: float
-    """Infinite: it still ran at the end."""
+    """Infinite if the VM was still running at the end of the trace."""
     cpus: float
     memory_gb: float
     rank: int = 0
-    """How many of its batch were made before it."""
+    """The VM's position in its batch."""
 
 
 def read(path: Path) -> Sequence[Sequence[Vm]]:
-    """The batches in *path*, a file of sizes. Lifetimes are in ``NAME.c*.txt`` beside it, and what both mean in
-    ``flav_map.txt`` and ``*interval_map.txt``; each may be compressed (``.xz``).
+    """Read the batches of VMs from the size trace *path*.
 
-    Raises BenchError: there are no such files, or something else is in them.
+    Lifetimes are in ``NAME.c*.txt`` in the same directory; ``flav_map.txt`` and
+    ``*interval_map.txt`` decode both. Any file may be compressed (``.xz``). Raises BenchError if
+    one is missing or invalid.
     """
     stem = path.name.removesuffix(".xz").removesuffix(".txt")
     try:
@@ -52,11 +53,11 @@ def read(path: Path) -> Sequence[Sequence[Vm]]:
             for batch in _batches(made.split(","), lives.split(","))
         ]
     except (OSError, EOFError, lzma.LZMAError, ValueError, KeyError) as exc:
-        raise BenchError(f"{path} is no trace of virtual machines: {exc!r}") from exc
+        raise BenchError(f"{path} is not a valid VM trace: {exc!r}") from exc
 
 
 def sample(batches: Sequence[Sequence[Vm]], share: float, seed: int) -> list[Vm]:
-    """That *share* of the batches, chosen at random."""
+    """Return the VMs of a random fraction *share* of the batches."""
     chance = random.Random(seed)
     return [vm for batch in batches if chance.random() < share for vm in batch]
 
@@ -64,7 +65,7 @@ def sample(batches: Sequence[Sequence[Vm]], share: float, seed: int) -> list[Vm]
 def _beside(path: Path, pattern: str) -> Path:
     for found in sorted(path.parent.glob(pattern)) + sorted(path.parent.glob(pattern + ".xz")):
         return found
-    raise FileNotFoundError(f"there is no {pattern} beside it")
+    raise FileNotFoundError(f"{pattern} not found in the trace's directory")
 
 
 def _pairs(path: Path) -> Iterator[tuple[str, str]]:
@@ -76,11 +77,11 @@ def _pairs(path: Path) -> Iterator[tuple[str, str]]:
 
 
 def _lifetimes(path: Path) -> dict[int, float]:
-    """Number of each interval to the middle of it, in seconds."""
+    """Return the midpoint in seconds of each lifetime interval, by interval number."""
     found = defaultdict(list)
     for seconds, interval in _pairs(path):
         found[int(interval)].append(float(seconds))
-    # Times are known to five minutes: a machine of 0 seconds lived for less than that.
+    # The resolution is five minutes: a lifetime of 0 means less than that.
     return {interval: (min(of) + max(of) + 300) / 2 for interval, of in found.items()}
 
 

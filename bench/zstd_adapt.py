@@ -1,5 +1,4 @@
-"""`zstd --adapt` as a peer: one thread that compresses into a connection, whose other end
-decompresses into a file."""
+"""`zstd --adapt` as a baseline: one thread compresses into a socket, a receiver decompresses."""
 
 from __future__ import annotations
 
@@ -22,8 +21,7 @@ from bench.processes import first_line, program
 
 _CONNECT_SECONDS = 60.0
 _BYTES_RECEIVED = 128
-"""Offset of tcpi_bytes_received in the kernel's struct tcp_info (linux/tcp.h), which only grows at
-its end."""
+"""Offset of tcpi_bytes_received in struct tcp_info (linux/tcp.h), which is append-only."""
 
 
 def version() -> str:
@@ -31,13 +29,13 @@ def version() -> str:
 
 
 def move(data: Dataset, place: Place, target: Path, congestion: str, timeout: float) -> Moved:
-    """Move *data* to *target*, a new file, and compare what arrived; *congestion* is for both ends.
+    """Send *data* through zstd to the new file *target*, and verify the copy.
 
-    zstd writes into the connection and reads from it itself, so that nothing stands between. In the
-    time is its start, some milliseconds; in the way is no encryption, which the other ways have.
+    zstd reads and writes the socket directly; the sender uses *congestion*. The time includes
+    zstd's start-up (a few milliseconds). Unlike the other methods, this one does not encrypt.
 
     Raises:
-      BenchError: zstd is not installed, failed, took more than *timeout* seconds, or changed bytes.
+      BenchError: zstd is not installed, failed, timed out or corrupted the data.
     """
     zstd = program("zstd", "zstd")
     with contextlib.ExitStack() as stack:
@@ -57,12 +55,12 @@ def move(data: Dataset, place: Place, target: Path, congestion: str, timeout: fl
     same = same_bytes(str(target), str(data.source))
     target.unlink()
     if not same:
-        raise BenchError(f"zstd changed bytes of {data.name}")
+        raise BenchError(f"zstd corrupted {data.name}")
     return Moved(seconds, wire, cpu)
 
 
 def _connected(place: Place, congestion: str) -> tuple[socket.socket, socket.socket]:
-    """The sender's end of a new connection, and the receiver's."""
+    """Open a TCP connection and return the sender's and the receiver's socket."""
     with within(place.b):
         listener = socket.create_server((place.host, 0))
     with listener:
@@ -75,12 +73,12 @@ def _connected(place: Place, congestion: str) -> tuple[socket.socket, socket.soc
         near.connect(listener.getsockname())
         far, _ = listener.accept()
     for end in (near, far):
-        end.setblocking(True)  # of the description, which the children share
+        end.setblocking(True)  # the children inherit this flag
     return near, far
 
 
 class _Child:
-    """A process that is killed at the end of the block if it still runs."""
+    """A child process; as a context manager, kills it on exit if it is still running."""
 
     def __init__(
         self,
@@ -113,12 +111,12 @@ class _Child:
         return self._process.stderr
 
     def wait(self, give_up: float) -> float:
-        """CPU seconds it took, user and system."""
+        """Wait for the process to exit and return its user and system CPU seconds."""
         descriptor = os.pidfd_open(self._process.pid)
         try:
             left = max(0.0, give_up - time.monotonic())
             if not select.select([descriptor], [], [], left)[0]:
-                raise BenchError(f"{' '.join(self._argv)} did not end in time")
+                raise BenchError(f"{' '.join(self._argv)} timed out")
         finally:
             os.close(descriptor)
         _, status, usage = os.wait4(self._process.pid, 0)
