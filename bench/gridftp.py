@@ -22,8 +22,7 @@ def version() -> str:
 
 
 def move(source: Path, target: Path, *, streams: int, timeout: float = 300.0) -> Move:
-    """Time an unencrypted GridFTP download over loopback with *streams* connections and no
-    checksums.
+    """Time a GridFTP download over *streams* loopback connections, without TLS or checksums.
 
     A server started by root runs as ``nobody``, which must be able to read *source*. The time
     covers the whole client process. Raises BenchError on failure, timeout or a corrupt copy.
