@@ -235,7 +235,7 @@ class Worker:
         context.load_cert_chain(certificate)
         return context
 
-    # Transfers-----------------------------------------------------------------------------------
+    # Transfers -----------------------------------------------------------------------------------
 
     async def expect(self) -> Answer:
         """Prepare the receiver for a transfer; call before the sender's ``send``."""
