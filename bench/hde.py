@@ -287,7 +287,7 @@ def as_text(result: dict[str, Any]) -> str:
     if result["micro"] is not None:
         lines += ["", hde_micro.as_text(result["micro"])]
     for one in result["left_out"]:
-        lines.append(f"skipped:{one['data'] or 'everything'}, {one['link']}: {one['why']}")
+        lines.append(f"skipped: {one['data'] or 'everything'}, {one['link']}: {one['why']}")
     return "\n".join(lines)
 
 
