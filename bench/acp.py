@@ -96,7 +96,7 @@ def _words(words: str, known: Sequence[str] | None = None) -> tuple[str, ...]:
     found = tuple(word.strip() for word in words.split(","))
     for word in found:
         if not word or (known is not None and word not in known):
-            raise BenchError(f"invalid value {word!r}: expected{', '.join(known or ('a name',))}")
+            raise BenchError(f"invalid value {word!r}: expected {', '.join(known or ('a name',))}")
     return found
 
 
