@@ -13,10 +13,10 @@
 #include "nc_crypto_abi.h"
 #include "nc_err.h"
 
-/* The longest info of an expansion: the key schedule needs 61 bytes. */
-#define MAX_INFO 256
-/* RFC 5869: the counter of an expansion is one byte. */
-#define MAX_EXPANSION (255 * NC_CRYPTO_HASH_BYTES)
+/* The longest HKDF info; the key schedule needs 61 bytes. */
+#define MAX_INFO_BYTES 256
+/* RFC 5869: the block counter is one byte. */
+#define MAX_OUTPUT_BYTES (255 * NC_CRYPTO_HASH_BYTES)
 
 struct libcrypto {
     void *library;
@@ -39,7 +39,7 @@ static_assert(sizeof(void *) == sizeof(void (*)(void)), "dlsym");
 /* Never freed: contexts of other threads may point to it. */
 static struct libcrypto storage;
 static _Atomic(const struct libcrypto *) loaded;
-static pthread_mutex_t loading = PTHREAD_MUTEX_INITIALIZER;
+static pthread_mutex_t load_lock = PTHREAD_MUTEX_INITIALIZER;
 
 void nc_crypto_wipe(void *data, size_t size)
 {
@@ -66,7 +66,7 @@ static int aead_open(const struct libcrypto *libcrypto, const uint8_t *key, cons
 
     *ret_aead = NULL;
     if (aead == NULL)
-        return nc_err_set(err, NC_ERR_MEMORY, ENOMEM, "no memory for a cipher");
+        return nc_err_set(err, NC_ERR_MEMORY, ENOMEM, "out of memory for a cipher");
     aead->libcrypto = libcrypto;
     aead->seal = seal != 0;
     memcpy(aead->iv, iv, sizeof aead->iv);
@@ -76,8 +76,8 @@ static int aead_open(const struct libcrypto *libcrypto, const uint8_t *key, cons
                                      aead->seal) != 1) {
         libcrypto->ERR_clear_error();
         nc_aead_close(aead);
-        /* A FIPS configuration without a usable provider does this. */
-        return nc_err_set(err, NC_ERR_UNAVAILABLE, 0, "libcrypto gives no AES-256-GCM");
+        /* Happens with a FIPS configuration that has no usable provider. */
+        return nc_err_set(err, NC_ERR_UNAVAILABLE, 0, "libcrypto does not provide AES-256-GCM");
     }
     *ret_aead = aead;
     return NC_ERR_OK;
@@ -95,8 +95,8 @@ int nc_aead_open(const uint8_t key[NC_CRYPTO_KEY_BYTES], const uint8_t iv[NC_CRY
                      err);
 }
 
-/* Sets the nonce; the key and its schedule stay. */
-static int begin(const struct nc_aead *aead, uint64_t sequence)
+/* Set the nonce for `sequence`, retaining the key schedule. */
+static int set_nonce(const struct nc_aead *aead, uint64_t sequence)
 {
     uint8_t nonce[NC_CRYPTO_NONCE_BYTES];
 
@@ -113,7 +113,7 @@ static int check_sizes(const struct nc_aead *aead, int seal, size_t aad_size, si
     if (aead->seal != seal)
         return nc_err_set(err, NC_ERR_INVALID, 0, "the cipher was opened for the other direction");
     if (size > INT_MAX || aad_size > INT_MAX)
-        return nc_err_set(err, NC_ERR_INVALID, 0, "one message holds at most %d bytes", INT_MAX);
+        return nc_err_set(err, NC_ERR_INVALID, 0, "message to encrypt exceeds %d bytes", INT_MAX);
     return NC_ERR_OK;
 }
 
@@ -129,15 +129,15 @@ int nc_aead_seal_with(struct nc_aead *aead, uint64_t sequence, const void *aad, 
                       uint8_t ret_tag[NC_CRYPTO_TAG_BYTES], struct nc_err *err)
 {
     const struct libcrypto *libcrypto = aead->libcrypto;
-    uint8_t nothing[NC_CRYPTO_TAG_BYTES];
+    uint8_t unused[NC_CRYPTO_TAG_BYTES];
     int done = 0;
     int code = tail_size > INT_MAX - size % INT_MAX
-                   ? nc_err_set(err, NC_ERR_INVALID, 0, "a tail of %zu bytes", tail_size)
+                   ? nc_err_set(err, NC_ERR_INVALID, 0, "tail of %zu bytes is too long", tail_size)
                    : check_sizes(aead, 1, aad_size, size, err);
 
     if (code != NC_ERR_OK)
         return code;
-    if (!begin(aead, sequence) ||
+    if (!set_nonce(aead, sequence) ||
         (aad_size > 0 &&
          libcrypto->EVP_EncryptUpdate(aead->context, NULL, &done, aad, (int)aad_size) != 1) ||
         (size > 0 && (libcrypto->EVP_EncryptUpdate(aead->context, out, &done, in, (int)size) != 1 ||
@@ -145,11 +145,11 @@ int nc_aead_seal_with(struct nc_aead *aead, uint64_t sequence, const void *aad, 
         (tail_size > 0 && (libcrypto->EVP_EncryptUpdate(aead->context, (uint8_t *)out + size, &done,
                                                         tail, (int)tail_size) != 1 ||
                            (size_t)done != tail_size)) ||
-        libcrypto->EVP_EncryptFinal_ex(aead->context, nothing, &done) != 1 ||
+        libcrypto->EVP_EncryptFinal_ex(aead->context, unused, &done) != 1 ||
         libcrypto->EVP_CIPHER_CTX_ctrl(aead->context, NC_CRYPTO_CTRL_AEAD_GET_TAG,
                                        NC_CRYPTO_TAG_BYTES, ret_tag) != 1) {
         libcrypto->ERR_clear_error();
-        return nc_err_set(err, NC_ERR_SYSTEM, 0, "libcrypto failed to seal %zu bytes", size);
+        return nc_err_set(err, NC_ERR_SYSTEM, 0, "libcrypto failed to encrypt %zu bytes", size);
     }
     return NC_ERR_OK;
 }
@@ -160,7 +160,7 @@ int nc_aead_unseal(struct nc_aead *aead, uint64_t sequence, const void *aad, siz
 {
     const struct libcrypto *libcrypto = aead->libcrypto;
     uint8_t expected[NC_CRYPTO_TAG_BYTES];
-    uint8_t nothing[NC_CRYPTO_TAG_BYTES];
+    uint8_t unused[NC_CRYPTO_TAG_BYTES];
     int done = 0;
     int code = check_sizes(aead, 0, aad_size, size, err);
 
@@ -168,7 +168,7 @@ int nc_aead_unseal(struct nc_aead *aead, uint64_t sequence, const void *aad, siz
         return code;
     /* The library's parameter is not const. */
     memcpy(expected, tag, sizeof expected);
-    if (!begin(aead, sequence) ||
+    if (!set_nonce(aead, sequence) ||
         (aad_size > 0 &&
          libcrypto->EVP_DecryptUpdate(aead->context, NULL, &done, aad, (int)aad_size) != 1) ||
         (size > 0 && (libcrypto->EVP_DecryptUpdate(aead->context, out, &done, in, (int)size) != 1 ||
@@ -178,15 +178,15 @@ int nc_aead_unseal(struct nc_aead *aead, uint64_t sequence, const void *aad, siz
         libcrypto->ERR_clear_error();
         if (size > 0)
             nc_crypto_wipe(out, size);
-        return nc_err_set(err, NC_ERR_SYSTEM, 0, "libcrypto failed to open %zu bytes", size);
+        return nc_err_set(err, NC_ERR_SYSTEM, 0, "libcrypto failed to decrypt %zu bytes", size);
     }
-    if (libcrypto->EVP_DecryptFinal_ex(aead->context, nothing, &done) != 1) {
-        /* Python's ssl module looks at the same thread's queue of errors. */
+    if (libcrypto->EVP_DecryptFinal_ex(aead->context, unused, &done) != 1) {
+        /* Python's ssl module reads the same per-thread error queue. */
         libcrypto->ERR_clear_error();
-        /* What was decrypted is not what anybody sealed: nobody shall use it by mistake. */
+        /* Wipe the unauthenticated plaintext so that it cannot be used by mistake. */
         if (size > 0)
             nc_crypto_wipe(out, size);
-        return nc_err_set(err, NC_ERR_INTEGRITY, 0, "the tag of sequence %llu does not hold",
+        return nc_err_set(err, NC_ERR_INTEGRITY, 0, "authentication tag mismatch at sequence %llu",
                           (unsigned long long)sequence);
     }
     return NC_ERR_OK;
@@ -204,23 +204,23 @@ static int hmac(const struct libcrypto *libcrypto, const void *key, size_t key_s
                         &written) == NULL ||
         written != NC_CRYPTO_HASH_BYTES) {
         libcrypto->ERR_clear_error();
-        return nc_err_set(err, NC_ERR_UNAVAILABLE, 0, "libcrypto gives no HMAC-SHA256");
+        return nc_err_set(err, NC_ERR_UNAVAILABLE, 0, "libcrypto does not provide HMAC-SHA256");
     }
     return NC_ERR_OK;
 }
 
-static int expand(const struct libcrypto *libcrypto, const uint8_t *prk, const void *info,
+static int hkdf_expand(const struct libcrypto *libcrypto, const uint8_t *prk, const void *info,
                   size_t info_size, uint8_t *ret_key, size_t size, struct nc_err *err)
 {
     /* Block i is the MAC of block i-1, the info and i: one buffer holds the three. */
-    uint8_t message[NC_CRYPTO_HASH_BYTES + MAX_INFO + 1];
+    uint8_t message[NC_CRYPTO_HASH_BYTES + MAX_INFO_BYTES + 1];
     uint8_t block[NC_CRYPTO_HASH_BYTES];
     size_t before = 0;
     int code = NC_ERR_OK;
 
-    if (info_size > MAX_INFO || size > MAX_EXPANSION)
-        return nc_err_set(err, NC_ERR_INVALID, 0, "an expansion takes %d bytes and gives %d",
-                          MAX_INFO, MAX_EXPANSION);
+    if (info_size > MAX_INFO_BYTES || size > MAX_OUTPUT_BYTES)
+        return nc_err_set(err, NC_ERR_INVALID, 0, "HKDF is limited to %d info and %d output bytes",
+                          MAX_INFO_BYTES, MAX_OUTPUT_BYTES);
     for (size_t done = 0, counter = 1; done < size; counter++) {
         size_t part = size - done < sizeof block ? size - done : sizeof block;
 
@@ -250,18 +250,18 @@ int nc_hkdf_expand(const uint8_t prk[NC_CRYPTO_HASH_BYTES], const void *info, si
 
     if (code != NC_ERR_OK)
         return code;
-    return expand(atomic_load_explicit(&loaded, memory_order_acquire), prk, info, info_size,
+    return hkdf_expand(atomic_load_explicit(&loaded, memory_order_acquire), prk, info, info_size,
                   ret_key, size, err);
 }
 
-static int extract(const struct libcrypto *libcrypto, const void *salt, size_t salt_size,
+static int hkdf_extract(const struct libcrypto *libcrypto, const void *salt, size_t salt_size,
                    const void *material, size_t size, uint8_t *ret_prk, struct nc_err *err)
 {
-    /* RFC 5869: no salt is a salt of zeros. */
+    /* RFC 5869: an absent salt is all zeros. */
     static const uint8_t zeros[NC_CRYPTO_HASH_BYTES];
 
     if (salt_size > INT_MAX || size > INT_MAX)
-        return nc_err_set(err, NC_ERR_INVALID, 0, "an extraction takes at most %d bytes", INT_MAX);
+        return nc_err_set(err, NC_ERR_INVALID, 0, "HKDF input exceeds %d bytes", INT_MAX);
     return hmac(libcrypto, salt_size > 0 ? salt : zeros, salt_size > 0 ? salt_size : sizeof zeros,
                 size > 0 ? material : zeros, size, ret_prk, err);
 }
@@ -273,15 +273,15 @@ int nc_hkdf_extract(const void *salt, size_t salt_size, const void *material, si
 
     if (code != NC_ERR_OK)
         return code;
-    return extract(atomic_load_explicit(&loaded, memory_order_acquire), salt, salt_size, material,
+    return hkdf_extract(atomic_load_explicit(&loaded, memory_order_acquire), salt, salt_size, material,
                    size, ret_prk, err);
 }
 
 /* --- Loading --------------------------------------------------------------------------------- */
 
-/* The Galois/Counter Mode of Operation (McGrew, Viega), test case 16: its 60 bytes end inside a
- * block, and it has associated data. */
-static int gcm_computes(const struct libcrypto *libcrypto)
+/* Run the AES-GCM known-answer test: McGrew and Viega's case 16, which has associated data and a
+ * partial last block. */
+static int gcm_self_test(const struct libcrypto *libcrypto)
 {
     static const uint8_t key[32] = {
         0xfe, 0xff, 0xe9, 0x92, 0x86, 0x65, 0x73, 0x1c, 0x6d, 0x6a, 0x8f,
@@ -294,7 +294,7 @@ static int gcm_computes(const struct libcrypto *libcrypto)
         0xfe, 0xed, 0xfa, 0xce, 0xde, 0xad, 0xbe, 0xef, 0xfe, 0xed,
         0xfa, 0xce, 0xde, 0xad, 0xbe, 0xef, 0xab, 0xad, 0xda, 0xd2,
     };
-    static const uint8_t clear[60] = {
+    static const uint8_t plaintext[60] = {
         0xd9, 0x31, 0x32, 0x25, 0xf8, 0x84, 0x06, 0xe5, 0xa5, 0x59, 0x09, 0xc5, 0xaf, 0xf5, 0x26,
         0x9a, 0x86, 0xa7, 0xa9, 0x53, 0x15, 0x34, 0xf7, 0xda, 0x2e, 0x4c, 0x30, 0x3d, 0x8a, 0x31,
         0x8a, 0x72, 0x1c, 0x3c, 0x0c, 0x95, 0x95, 0x68, 0x09, 0x53, 0x2f, 0xcf, 0x0e, 0x24, 0x49,
@@ -311,30 +311,30 @@ static int gcm_computes(const struct libcrypto *libcrypto)
     struct nc_aead *sealer = NULL;
     struct nc_aead *opener = NULL;
     uint8_t bytes[60];
-    uint8_t made[16];
-    int holds;
+    uint8_t actual[16];
+    int passed;
 
-    holds = aead_open(libcrypto, key, iv, 1, &sealer, NULL) == NC_ERR_OK &&
+    passed = aead_open(libcrypto, key, iv, 1, &sealer, NULL) == NC_ERR_OK &&
             aead_open(libcrypto, key, iv, 0, &opener, NULL) == NC_ERR_OK &&
-            nc_aead_seal(sealer, 0, aad, sizeof aad, clear, sizeof clear, bytes, made, NULL) ==
+            nc_aead_seal(sealer, 0, aad, sizeof aad, plaintext, sizeof plaintext, bytes, actual, NULL) ==
                 NC_ERR_OK &&
-            memcmp(bytes, sealed, sizeof sealed) == 0 && memcmp(made, tag, sizeof tag) == 0 &&
-            nc_aead_unseal(opener, 0, aad, sizeof aad, bytes, sizeof bytes, bytes, made, NULL) ==
+            memcmp(bytes, sealed, sizeof sealed) == 0 && memcmp(actual, tag, sizeof tag) == 0 &&
+            nc_aead_unseal(opener, 0, aad, sizeof aad, bytes, sizeof bytes, bytes, actual, NULL) ==
                 NC_ERR_OK &&
-            memcmp(bytes, clear, sizeof clear) == 0;
-    if (holds) {
+            memcmp(bytes, plaintext, sizeof plaintext) == 0;
+    if (passed) {
         /* A library that accepts every tag would pass all of the above. */
-        made[15] ^= 1;
-        holds = nc_aead_unseal(opener, 0, aad, sizeof aad, sealed, sizeof sealed, bytes, made,
+        actual[15] ^= 1;
+        passed = nc_aead_unseal(opener, 0, aad, sizeof aad, sealed, sizeof sealed, bytes, actual,
                                NULL) == NC_ERR_INTEGRITY;
     }
     nc_aead_close(sealer);
     nc_aead_close(opener);
-    return holds;
+    return passed;
 }
 
-/* RFC 5869, appendix A.1. */
-static int hkdf_computes(const struct libcrypto *libcrypto)
+/* Run the HKDF known-answer test of RFC 5869, appendix A.1. */
+static int hkdf_self_test(const struct libcrypto *libcrypto)
 {
     static const uint8_t salt[13] = {0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12};
     static const uint8_t info[10] = {0xf0, 0xf1, 0xf2, 0xf3, 0xf4, 0xf5, 0xf6, 0xf7, 0xf8, 0xf9};
@@ -345,52 +345,52 @@ static int hkdf_computes(const struct libcrypto *libcrypto)
     };
     uint8_t material[22];
     uint8_t prk[NC_CRYPTO_HASH_BYTES];
-    uint8_t made[42];
+    uint8_t actual[42];
 
     memset(material, 0x0b, sizeof material);
-    return extract(libcrypto, salt, sizeof salt, material, sizeof material, prk, NULL) ==
+    return hkdf_extract(libcrypto, salt, sizeof salt, material, sizeof material, prk, NULL) ==
                NC_ERR_OK &&
-           expand(libcrypto, prk, info, sizeof info, made, sizeof made, NULL) == NC_ERR_OK &&
-           memcmp(made, expected, sizeof made) == 0;
+           hkdf_expand(libcrypto, prk, info, sizeof info, actual, sizeof actual, NULL) == NC_ERR_OK &&
+           memcmp(actual, expected, sizeof actual) == 0;
 }
 
-static int find(void *library, const char *symbol, void *ret_function, struct nc_err *err)
+static int resolve_symbol(void *library, const char *symbol, void *ret_function, struct nc_err *err)
 {
     void *address = dlsym(library, symbol);
 
     if (address == NULL)
-        return nc_err_set(err, NC_ERR_UNAVAILABLE, 0, "libcrypto has no %s", symbol);
+        return nc_err_set(err, NC_ERR_UNAVAILABLE, 0, "libcrypto lacks symbol %s", symbol);
     memcpy(ret_function, &address, sizeof address);
     return NC_ERR_OK;
 }
 
-static int load_one(const char *soname, struct libcrypto *libcrypto, struct nc_err *err)
+static int load_library(const char *soname, struct libcrypto *libcrypto, struct nc_err *err)
 {
     int code;
 
-    /* NODELETE: the library registers handlers that run when a thread and when the process ends. */
+    /* NODELETE: the library registers thread-exit and process-exit handlers. */
     libcrypto->library = dlopen(soname, RTLD_NOW | RTLD_LOCAL | RTLD_NODELETE);
     if (libcrypto->library == NULL) {
         const char *reason = dlerror();
 
         return nc_err_set(err, NC_ERR_UNAVAILABLE, 0, "%s",
-                          reason != NULL ? reason : "libcrypto cannot be loaded");
+                          reason != NULL ? reason : "cannot load libcrypto");
     }
 #define X(name, type, parameters)                                                                  \
-    code = find(libcrypto->library, #name, &libcrypto->name, err);                                 \
+    code = resolve_symbol(libcrypto->library, #name, &libcrypto->name, err);                                 \
     if (code != NC_ERR_OK)                                                                         \
         goto fail;
     NC_CRYPTO_SYMBOLS(X)
 #undef X
     (void)snprintf(libcrypto->version, sizeof libcrypto->version, "%s",
                    libcrypto->OpenSSL_version(NC_CRYPTO_OPENSSL_VERSION));
-    if (!gcm_computes(libcrypto)) {
-        code = nc_err_set(err, NC_ERR_UNAVAILABLE, 0, "AES-256-GCM of %s computes wrongly",
+    if (!gcm_self_test(libcrypto)) {
+        code = nc_err_set(err, NC_ERR_UNAVAILABLE, 0, "AES-256-GCM of %s failed its self-test",
                           libcrypto->version);
         goto fail;
     }
-    if (!hkdf_computes(libcrypto)) {
-        code = nc_err_set(err, NC_ERR_UNAVAILABLE, 0, "HMAC-SHA256 of %s computes wrongly",
+    if (!hkdf_self_test(libcrypto)) {
+        code = nc_err_set(err, NC_ERR_UNAVAILABLE, 0, "HMAC-SHA256 of %s failed its self-test",
                           libcrypto->version);
         goto fail;
     }
@@ -408,21 +408,21 @@ int nc_crypto_load(const char *soname, struct nc_err *err)
 
     if (atomic_load_explicit(&loaded, memory_order_acquire) != NULL)
         return NC_ERR_OK;
-    (void)pthread_mutex_lock(&loading);
+    (void)pthread_mutex_lock(&load_lock);
     if (atomic_load_explicit(&loaded, memory_order_relaxed) != NULL) {
         code = NC_ERR_OK;
     } else if (soname != NULL) {
-        code = load_one(soname, &storage, err);
+        code = load_library(soname, &storage, err);
     } else {
-        code = load_one(sonames[0], &storage, err);
-        /* The reason that is kept is the first one's. */
+        code = load_library(sonames[0], &storage, err);
+        /* Report the error of the first soname. */
         for (size_t i = 1; code != NC_ERR_OK && i < sizeof sonames / sizeof *sonames; i++)
-            if (load_one(sonames[i], &storage, NULL) == NC_ERR_OK)
+            if (load_library(sonames[i], &storage, NULL) == NC_ERR_OK)
                 code = NC_ERR_OK;
     }
     if (code == NC_ERR_OK)
         atomic_store_explicit(&loaded, &storage, memory_order_release);
-    (void)pthread_mutex_unlock(&loading);
+    (void)pthread_mutex_unlock(&load_lock);
     return code;
 }
 

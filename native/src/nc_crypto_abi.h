@@ -1,9 +1,8 @@
-/* The part of libcrypto's interface this extension uses, declared here.
+/* Declarations of the libcrypto functions in use.
  *
- * The development headers are not needed to build, and the built module has no undefined symbol of
- * libcrypto. Only functions that 1.1.1, 3.x and 4.x export, and none that they deprecate; only
- * opaque structs. Where the headers are there, native/tests/test_crypto_abi.c holds these
- * declarations against them. Private to nc_crypto.c and its tests. */
+ * The build needs no development headers and the module has no undefined libcrypto symbol. Only
+ * opaque structs, and functions that 1.1.1, 3.x and 4.x export without deprecation.
+ * test_crypto_abi.c checks them against the real headers. Private to nc_crypto.c and its tests. */
 #ifndef NC_CRYPTO_ABI_H
 #define NC_CRYPTO_ABI_H
 
@@ -14,7 +13,7 @@ struct evp_cipher_ctx_st;
 struct evp_cipher_st;
 struct evp_md_st;
 
-/* X(name, return type, parameters): makes the table of pointers and the loader. */
+/* X(name, return type, parameters): generates the pointer table and the loader. */
 #define NC_CRYPTO_SYMBOLS(X)                                                                       \
     X(OpenSSL_version, const char *, (int type))                                                   \
     X(ERR_clear_error, void, (void))                                                               \
@@ -41,7 +40,7 @@ struct evp_md_st;
       (const struct evp_md_st *hash, const void *key, int key_size, const unsigned char *data,     \
        size_t size, unsigned char *ret_mac, unsigned int *ret_size))
 
-/* Values of macros, which no symbol carries. */
+/* Macro values, which dlsym cannot provide. */
 #define NC_CRYPTO_OPENSSL_VERSION 0
 #define NC_CRYPTO_CTRL_AEAD_GET_TAG 0x10
 #define NC_CRYPTO_CTRL_AEAD_SET_TAG 0x11

@@ -8,27 +8,26 @@
 #include <immintrin.h>
 #endif
 
-/* Bytes whose words are looked at together: a bit each, in one register. */
-#define GROUP 512
-/* Bytes of a varint that holds any size_t. */
-#define MAX_VARINT 10
-/* Inlined also where the compiler would not: into the function of another instruction set. */
+/* Bytes compared at once: 64 words, one bit each in a register. */
+#define GROUP_BYTES 512
+/* Enough for any size_t. */
+#define VARINT_BYTES 10
+/* Force inlining, even into functions with another target instruction set. */
 #define INLINE static inline __attribute__((always_inline))
 #define AVX2 __attribute__((target("avx2")))
 
-typedef uint64_t mapper(const uint8_t *content, const uint8_t *base);
+typedef uint64_t diff_mask_fn(const uint8_t *content, const uint8_t *base);
 
 struct writer {
     const uint8_t *content;
     const uint8_t *base;
     size_t size;
-    size_t done; /* of content */
+    size_t done; /* content bytes encoded */
     uint8_t *out;
     uint8_t *end;
 };
 
-/* Lowest byte first, whatever the machine. */
-INLINE uint64_t load(const uint8_t *data)
+INLINE uint64_t load_le64(const uint8_t *data)
 {
     uint64_t word;
 
@@ -36,30 +35,30 @@ INLINE uint64_t load(const uint8_t *data)
     return le64toh(word);
 }
 
-INLINE void store(uint8_t *data, uint64_t word)
+INLINE void store_le64(uint8_t *data, uint64_t word)
 {
     word = htole64(word);
     memcpy(data, &word, sizeof word);
 }
 
-INLINE uint64_t differ(const uint8_t *content, const uint8_t *base)
+INLINE uint64_t xor_words(const uint8_t *content, const uint8_t *base)
 {
-    return load(content) ^ load(base);
+    return load_le64(content) ^ load_le64(base);
 }
 
-/* --- A bit for each word of a group that differs --------------------------------------------- */
+/* --- Bit masks of the words that differ in a group ------------------------------------------- */
 
-INLINE uint64_t map_by_words(const uint8_t *content, const uint8_t *base)
+INLINE uint64_t diff_mask_scalar(const uint8_t *content, const uint8_t *base)
 {
     uint64_t map = 0;
 
     for (unsigned int i = 0; i < 64; i++)
-        map |= (uint64_t)(differ(content + (size_t)8 * i, base + (size_t)8 * i) != 0) << i;
+        map |= (uint64_t)(xor_words(content + (size_t)8 * i, base + (size_t)8 * i) != 0) << i;
     return map;
 }
 
-/* Of the last group, which has fewer words; a word that is cut off counts. */
-static uint64_t map_rest(const uint8_t *content, const uint8_t *base, size_t size)
+/* Return the mask of changed words in the final, short group; a partial word counts. */
+static uint64_t diff_mask_tail(const uint8_t *content, const uint8_t *base, size_t size)
 {
     uint64_t map = 0;
 
@@ -70,7 +69,7 @@ static uint64_t map_rest(const uint8_t *content, const uint8_t *base, size_t siz
 
 #ifdef __x86_64__
 
-AVX2 INLINE uint64_t map_by_vectors(const uint8_t *content, const uint8_t *base)
+AVX2 INLINE uint64_t diff_mask_avx2(const uint8_t *content, const uint8_t *base)
 {
     uint64_t equal = 0;
 
@@ -96,10 +95,10 @@ INLINE uint8_t *put_varint(uint8_t *out, size_t value)
     return out;
 }
 
-/* Near an end of one of the three, where a word would lead over it. */
+/* Emit a delta record byte by byte, near a buffer's end where word access would overrun. */
 static bool put_bytes(struct writer *writer, size_t from, size_t end)
 {
-    uint8_t head[2 * MAX_VARINT];
+    uint8_t head[2 * VARINT_BYTES];
     uint8_t *tail;
     size_t size;
 
@@ -121,8 +120,8 @@ static bool put_bytes(struct writer *writer, size_t from, size_t end)
     return true;
 }
 
-/* A record of the equal bytes since the last one, and of the words from `from` up to `end`: first
- * and last of them differ, the one at `end` does not. */
+/* Emit a delta record for the words in [from, end). The first and last of them differ from the
+ * base; the word at `end` does not. */
 INLINE bool put_words(struct writer *writer, size_t from, size_t end)
 {
     const uint8_t *content = writer->content;
@@ -130,31 +129,31 @@ INLINE bool put_words(struct writer *writer, size_t from, size_t end)
     size_t room = (size_t)(writer->end - writer->out);
     uint8_t *out;
 
-    if (writer->size - from < 16 || end > writer->size - 8 || room < 2 * MAX_VARINT + 8 ||
-        end - from > room - 2 * MAX_VARINT - 8)
+    if (writer->size - from < 16 || end > writer->size - 8 || room < 2 * VARINT_BYTES + 8 ||
+        end - from > room - 2 * VARINT_BYTES - 8)
         return put_bytes(writer, from, end < writer->size ? end : writer->size);
-    from += (size_t)__builtin_ctzll(differ(content + from, base + from)) / 8;
-    end -= (size_t)__builtin_clzll(differ(content + end - 8, base + end - 8)) / 8;
+    from += (size_t)__builtin_ctzll(xor_words(content + from, base + from)) / 8;
+    end -= (size_t)__builtin_clzll(xor_words(content + end - 8, base + end - 8)) / 8;
     out = put_varint(put_varint(writer->out, from - writer->done), end - from);
     for (size_t at = from; at < end; at += 8)
-        store(out + (at - from), differ(content + at, base + at));
+        store_le64(out + (at - from), xor_words(content + at, base + at));
     writer->out = out + (end - from);
     writer->done = end;
     return true;
 }
 
-INLINE size_t encode(mapper *map_group, const uint8_t *content, const uint8_t *base, size_t size,
+INLINE size_t encode_delta(diff_mask_fn *diff_mask, const uint8_t *content, const uint8_t *base, size_t size,
                      uint8_t *ret_delta, size_t capacity)
 {
     struct writer writer = {content, base, size, 0, ret_delta, ret_delta + capacity};
     uint64_t before = 0; /* whether the last word differed */
-    size_t from = 0;     /* where the run of literals began, if so */
+    size_t from = 0;     /* start of the current literal run */
 
-    for (size_t group = 0; group < size; group += GROUP) {
-        uint64_t map = size - group >= GROUP
-                           ? map_group(content + group, base + group)
-                           : map_rest(content + group, base + group, size - group);
-        /* A bit for each word that is not like the one before it: runs begin and end there. */
+    for (size_t group = 0; group < size; group += GROUP_BYTES) {
+        uint64_t map = size - group >= GROUP_BYTES
+                           ? diff_mask(content + group, base + group)
+                           : diff_mask_tail(content + group, base + group, size - group);
+        /* Set bits mark where runs begin and end. */
         uint64_t edges = map ^ (map << 1 | before);
 
         for (; edges != 0; edges &= edges - 1) {
@@ -177,7 +176,7 @@ INLINE size_t encode(mapper *map_group, const uint8_t *content, const uint8_t *b
 size_t nc_delta_encode_portable(const uint8_t *content, const uint8_t *base, size_t size,
                                 uint8_t *ret_delta, size_t capacity)
 {
-    return encode(map_by_words, content, base, size, ret_delta, capacity);
+    return encode_delta(diff_mask_scalar, content, base, size, ret_delta, capacity);
 }
 
 #ifdef __x86_64__
@@ -185,7 +184,7 @@ size_t nc_delta_encode_portable(const uint8_t *content, const uint8_t *base, siz
 AVX2 static size_t encode_avx2(const uint8_t *content, const uint8_t *base, size_t size,
                                uint8_t *ret_delta, size_t capacity)
 {
-    return encode(map_by_vectors, content, base, size, ret_delta, capacity);
+    return encode_delta(diff_mask_avx2, content, base, size, ret_delta, capacity);
 }
 
 #endif
@@ -202,8 +201,8 @@ size_t nc_delta_encode(const uint8_t *content, const uint8_t *base, size_t size,
 
 /* --- Decoding -------------------------------------------------------------------------------- */
 
-/* False where it is cut off, longer than needed, or over `most`. */
-static bool get_long_varint(const uint8_t **delta, const uint8_t *end, size_t most,
+/* Read a multi-byte varint; false if it is truncated, not minimal or above `max`. */
+static bool get_long_varint(const uint8_t **delta, const uint8_t *end, size_t max,
                             size_t *ret_value)
 {
     const uint8_t *in = *delta;
@@ -216,23 +215,23 @@ static bool get_long_varint(const uint8_t **delta, const uint8_t *end, size_t mo
         if ((byte & 0x80) == 0) {
             *delta = in;
             *ret_value = (size_t)value;
-            return value <= most && (byte != 0 || shift == 0);
+            return value <= max && (byte != 0 || shift == 0);
         }
     }
     return false;
 }
 
-INLINE bool get_varint(const uint8_t **delta, const uint8_t *end, size_t most, size_t *ret_value)
+INLINE bool get_varint(const uint8_t **delta, const uint8_t *end, size_t max, size_t *ret_value)
 {
     if (*delta < end && **delta < 0x80) {
         *ret_value = *(*delta)++;
-        return *ret_value <= most;
+        return *ret_value <= max;
     }
-    return get_long_varint(delta, end, most, ret_value);
+    return get_long_varint(delta, end, max, ret_value);
 }
 
-/* Whether it describes exactly `size` bytes. Looks at nothing but the heads of the records. */
-static int check(const uint8_t *delta, size_t delta_size, size_t size, struct nc_err *err)
+/* Check that a delta describes exactly `size` bytes, reading only the record headers. */
+static int validate_delta(const uint8_t *delta, size_t delta_size, size_t size, struct nc_err *err)
 {
     const uint8_t *in = delta;
     const uint8_t *end = delta + delta_size;
@@ -244,28 +243,26 @@ static int check(const uint8_t *delta, size_t delta_size, size_t size, struct nc
 
         if (!get_varint(&in, end, size - at, &zeros) || (zeros == 0 && !first))
             return nc_err_set(err, NC_ERR_INTEGRITY, 0,
-                              "a difference of %zu bytes ends early, or leads past the end, %zu "
-                              "bytes into the %zu it describes",
+                              "invalid zero run in %zu-byte delta at offset %zu of %zu",
                               delta_size, at, size);
         at += zeros;
         if (at == size)
             break;
         if (!get_varint(&in, end, size - at, &count) || count == 0 || count > (size_t)(end - in))
             return nc_err_set(err, NC_ERR_INTEGRITY, 0,
-                              "a difference of %zu bytes has no such literals %zu bytes into the "
-                              "%zu it describes",
+                              "invalid literal run in %zu-byte delta at offset %zu of %zu",
                               delta_size, at, size);
         at += count;
         in += count;
     }
     if (in != end)
-        return nc_err_set(err, NC_ERR_INTEGRITY, 0, "a difference has %zu bytes too many",
+        return nc_err_set(err, NC_ERR_INTEGRITY, 0, "delta has %zu trailing bytes",
                           (size_t)(end - in));
     return NC_ERR_OK;
 }
 
-/* Copies up to 31 bytes more, which are then written over, where there is room for that. */
-INLINE void copy(uint8_t *out, const uint8_t *base, size_t size, size_t room)
+/* Copy unchanged bytes from the base; may write up to 31 extra bytes if `room` allows. */
+INLINE void copy_unchanged(uint8_t *out, const uint8_t *base, size_t size, size_t room)
 {
     if (size > 256 || room < size + 32) {
         memcpy(out, base, size);
@@ -275,21 +272,21 @@ INLINE void copy(uint8_t *out, const uint8_t *base, size_t size, size_t room)
         memcpy(out + at, base + at, 32);
 }
 
-/* out and base may be the same: what is behind `size` stays what the base is there. `room` is what
- * may be touched from all three on. */
-INLINE void apply(uint8_t *out, const uint8_t *base, const uint8_t *literals, size_t size,
+/* Write base XOR literals to out, which may equal base. Bytes past `size` get the base's value.
+ * `room` is the accessible length of all three buffers. */
+INLINE void xor_literals(uint8_t *out, const uint8_t *base, const uint8_t *literals, size_t size,
                   size_t room)
 {
     size_t at = 0;
 
     for (; size - at >= 8; at += 8)
-        store(out + at, differ(base + at, literals + at));
+        store_le64(out + at, xor_words(base + at, literals + at));
     if (at == size)
         return;
     if (room - at >= 8) {
         uint64_t mask = UINT64_MAX >> (64 - 8 * (size - at));
 
-        store(out + at, load(base + at) ^ (load(literals + at) & mask));
+        store_le64(out + at, load_le64(base + at) ^ (load_le64(literals + at) & mask));
         return;
     }
     for (; at < size; at++)
@@ -301,8 +298,8 @@ int nc_delta_decode(const uint8_t *delta, size_t delta_size, const uint8_t *base
 {
     const uint8_t *in = delta;
     const uint8_t *end = delta + delta_size;
-    /* First all of the heads: a base that is decoded in place is still needed where it fails. */
-    int code = check(delta, delta_size, size, err);
+    /* Validate first: a failed in-place decode must leave the base intact. */
+    int code = validate_delta(delta, delta_size, size, err);
 
     if (code != NC_ERR_OK)
         return code;
@@ -312,12 +309,12 @@ int nc_delta_decode(const uint8_t *delta, size_t delta_size, const uint8_t *base
 
         (void)get_varint(&in, end, size - at, &zeros);
         if (base != ret_content)
-            copy(ret_content + at, base + at, zeros, size - at);
+            copy_unchanged(ret_content + at, base + at, zeros, size - at);
         at += zeros;
         if (at == size)
             break;
         (void)get_varint(&in, end, size - at, &count);
-        apply(ret_content + at, base + at, in, count,
+        xor_literals(ret_content + at, base + at, in, count,
               size - at < (size_t)(end - in) ? size - at : (size_t)(end - in));
         at += count;
         in += count;

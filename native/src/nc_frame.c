@@ -5,7 +5,7 @@
 #include "nc_crc.h"
 #include "nc_err.h"
 
-/* The wire, as bytes: no alignment, no byte order, no padding. */
+/* The wire format as byte arrays, independent of alignment, byte order and padding. */
 struct wire_header {
     uint8_t magic[4];
     uint8_t version;
@@ -47,7 +47,7 @@ struct wire_ack {
     uint8_t reserved[3];
     uint8_t object[4];
     uint8_t generation[4];
-    uint8_t reserved_too[4];
+    uint8_t reserved2[4];
     uint8_t offset[8];
     uint8_t value[8];
 };
@@ -61,19 +61,19 @@ static_assert(offsetof(struct wire_ack, value) == 24, "value");
 /* A chunk of the largest size still fits in a size_t and in the int of libcrypto. */
 static_assert(NC_FRAME_MAX_CHUNK + NC_FRAME_CHECKSUM_BYTES < INT32_MAX, "NC_FRAME_MAX_CHUNK");
 
-static void put32(uint8_t *bytes, uint32_t value)
+static void put_be32(uint8_t *bytes, uint32_t value)
 {
     for (size_t i = 0; i < 4; i++)
         bytes[i] = (uint8_t)(value >> (24 - 8 * i));
 }
 
-static void put64(uint8_t *bytes, uint64_t value)
+static void put_be64(uint8_t *bytes, uint64_t value)
 {
-    put32(bytes, (uint32_t)(value >> 32));
-    put32(bytes + 4, (uint32_t)value);
+    put_be32(bytes, (uint32_t)(value >> 32));
+    put_be32(bytes + 4, (uint32_t)value);
 }
 
-static uint32_t get32(const uint8_t *bytes)
+static uint32_t get_be32(const uint8_t *bytes)
 {
     uint32_t value = 0;
 
@@ -82,12 +82,12 @@ static uint32_t get32(const uint8_t *bytes)
     return value;
 }
 
-static uint64_t get64(const uint8_t *bytes)
+static uint64_t get_be64(const uint8_t *bytes)
 {
-    return (uint64_t)get32(bytes) << 32 | get32(bytes + 4);
+    return (uint64_t)get_be32(bytes) << 32 | get_be32(bytes + 4);
 }
 
-static int any(const uint8_t *bytes, size_t size)
+static int any_nonzero(const uint8_t *bytes, size_t size)
 {
     uint8_t sum = 0;
 
@@ -102,108 +102,108 @@ void nc_frame_write(const struct nc_frame *frame, uint32_t seed,
     struct wire_header wire;
 
     memset(&wire, 0, sizeof wire);
-    put32(wire.magic, NC_FRAME_MAGIC);
+    put_be32(wire.magic, NC_FRAME_MAGIC);
     wire.version = NC_FRAME_VERSION;
     wire.type = frame->type;
     wire.flags = frame->flags;
     wire.codec = frame->codec;
-    put32(wire.stream, frame->stream);
-    put32(wire.epoch, frame->epoch);
-    put64(wire.sequence, frame->sequence);
-    put32(wire.object, frame->object);
-    put32(wire.generation, frame->generation);
-    put64(wire.offset, frame->offset);
-    put32(wire.raw_size, frame->raw_size);
-    put32(wire.wire_size, frame->wire_size);
-    put32(wire.base, frame->base);
-    put32(wire.check, nc_crc32(seed, &wire, offsetof(struct wire_header, check)));
+    put_be32(wire.stream, frame->stream);
+    put_be32(wire.epoch, frame->epoch);
+    put_be64(wire.sequence, frame->sequence);
+    put_be32(wire.object, frame->object);
+    put_be32(wire.generation, frame->generation);
+    put_be64(wire.offset, frame->offset);
+    put_be32(wire.raw_size, frame->raw_size);
+    put_be32(wire.wire_size, frame->wire_size);
+    put_be32(wire.base, frame->base);
+    put_be32(wire.check, nc_crc32(seed, &wire, offsetof(struct wire_header, check)));
     memcpy(ret_header, &wire, sizeof wire);
 }
 
-/* The rules of each type. NULL, or what is wrong. */
-static const char *fault_of_hello(const struct nc_frame *frame)
+/* Validate a hello frame. Each validate_* returns NULL or an error message. */
+static const char *validate_hello(const struct nc_frame *frame)
 {
     if (frame->wire_size != NC_FRAME_HELLO_PAYLOAD_BYTES || frame->raw_size != 0)
-        return "a hello of another size";
+        return "invalid hello frame size";
     if (frame->epoch != 0 || frame->sequence != 0)
-        return "a hello that is not the first frame";
+        return "hello is not the first frame";
     if (frame->object != 0 || frame->generation != 0 || frame->offset != 0)
-        return "a hello that names an object";
+        return "hello frame names an object";
     return NULL;
 }
 
-static const char *fault_of_content(const struct nc_frame *frame, uint32_t max_chunk)
+static const char *validate_content(const struct nc_frame *frame, uint32_t max_chunk)
 {
     if (frame->raw_size == 0 || frame->raw_size > max_chunk || frame->raw_size > NC_FRAME_MAX_CHUNK)
-        return "content of no bytes, or of more than was agreed";
+        return "frame content is empty or exceeds the negotiated chunk size";
     if (frame->codec == 0 && (frame->flags & NC_FRAME_DELTA) == 0) {
         if (frame->wire_size != frame->raw_size + NC_FRAME_CHECKSUM_BYTES)
-            return "a payload that is not the content and its checksum";
+            return "payload size does not match content plus checksum";
     } else {
-        uint32_t least = NC_FRAME_CHECKSUM_BYTES +
+        uint32_t min_size = NC_FRAME_CHECKSUM_BYTES +
                          ((frame->flags & NC_FRAME_DELTA) != 0 ? NC_FRAME_DELTA_BYTES : 0);
 
-        if (frame->wire_size <= least)
-            return "coded content of no bytes";
+        if (frame->wire_size <= min_size)
+            return "encoded content is empty";
         if (frame->wire_size > frame->raw_size + NC_FRAME_CHECKSUM_BYTES)
-            return "coded content that is larger than the content";
+            return "encoded content is larger than the raw content";
     }
     if (frame->object == 0)
-        return "content of no object";
+        return "content frame has no object id";
     if (frame->offset > (uint64_t)INT64_MAX - frame->raw_size)
-        return "content beyond the end of any file";
+        return "content exceeds the maximum file offset";
     return NULL;
 }
 
-static const char *fault_of_mark(const struct nc_frame *frame, uint32_t wire_size)
+static const char *validate_marker(const struct nc_frame *frame, uint32_t wire_size)
 {
     if (frame->wire_size != wire_size || frame->raw_size != 0)
-        return "a payload of another size than its type has";
+        return "invalid payload size for the frame type";
     if (frame->object == 0)
-        return "a mark in no object";
+        return "ZERO or END frame has no object id";
     if (frame->offset > INT64_MAX)
-        return "a mark beyond the end of any file";
+        return "ZERO or END frame exceeds the maximum file offset";
     return NULL;
 }
 
-static const char *fault_of_control(const struct nc_frame *frame, uint32_t least, uint32_t most,
+static const char *validate_control(const struct nc_frame *frame, uint32_t min_size, uint32_t max_size,
                                     uint32_t unit)
 {
-    if (frame->wire_size < least || frame->wire_size > most || frame->wire_size % unit != 0 ||
+    if (frame->wire_size < min_size || frame->wire_size > max_size || frame->wire_size % unit != 0 ||
         frame->raw_size != 0)
-        return "a payload of another size than its type has";
+        return "invalid payload size for the frame type";
     if (frame->object != 0 || frame->generation != 0 || frame->offset != 0)
-        return "a control frame that names an object";
+        return "control frame names an object";
     return NULL;
 }
 
-static const char *fault_of(const struct nc_frame *frame, uint32_t max_chunk)
+static const char *validate_frame(const struct nc_frame *frame, uint32_t max_chunk)
 {
     if ((frame->flags & ~NC_FRAME_DELTA) != 0 ||
         (frame->flags != 0 && frame->type != NC_FRAME_DATA))
-        return "unknown flags";
+        return "unknown frame flags";
     if (frame->codec >= NC_FRAME_CODECS || (frame->codec != 0 && frame->type != NC_FRAME_DATA))
-        return "an unknown codec";
+        return "unknown codec";
     if ((frame->base != 0) != ((frame->flags & NC_FRAME_DELTA) != 0))
-        return "a base without a delta, or a delta without a base";
+        return "delta flag and base must be set together";
     switch (frame->type) {
     case NC_FRAME_HELLO:
     case NC_FRAME_HELLO_ACK:
-        return fault_of_hello(frame);
+        return validate_hello(frame);
     case NC_FRAME_DATA:
     case NC_FRAME_SEGMENT:
-        return fault_of_content(frame, max_chunk);
+        return validate_content(frame, max_chunk);
     case NC_FRAME_ZERO:
-        return fault_of_mark(frame, NC_FRAME_ZERO_PAYLOAD_BYTES);
+        return validate_marker(frame, NC_FRAME_ZERO_PAYLOAD_BYTES);
     case NC_FRAME_END:
-        return fault_of_mark(frame, 0);
+        return validate_marker(frame, 0);
     case NC_FRAME_ACK:
-        return fault_of_control(frame, NC_FRAME_ACK_BYTES, NC_FRAME_MAX_ACKS * NC_FRAME_ACK_BYTES,
+        return validate_control(frame, NC_FRAME_ACK_BYTES, NC_FRAME_MAX_ACKS * NC_FRAME_ACK_BYTES,
                                 NC_FRAME_ACK_BYTES);
     case NC_FRAME_BYE:
-        return fault_of_control(frame, 0, 0, 1);
+        return validate_control(frame, 0, 0, 1);
     default:
-        return "an unknown type";
+        return "unknown frame type";
     }
 }
 
@@ -215,32 +215,32 @@ int nc_frame_read(const uint8_t header[NC_FRAME_HEADER_BYTES], uint32_t seed, ui
     const char *fault;
 
     memcpy(&wire, header, sizeof wire);
-    /* Magic and version come before the checksum: another version may keep it elsewhere. */
-    if (get32(wire.magic) != NC_FRAME_MAGIC)
-        return nc_err_set(err, NC_ERR_PROTOCOL, 0, "not a frame: it begins with %08x",
-                          get32(wire.magic));
+    /* Magic and version come before the checksum: another version may store it elsewhere. */
+    if (get_be32(wire.magic) != NC_FRAME_MAGIC)
+        return nc_err_set(err, NC_ERR_PROTOCOL, 0, "invalid frame magic %08x",
+                          get_be32(wire.magic));
     if (wire.version != NC_FRAME_VERSION)
-        return nc_err_set(err, NC_ERR_PROTOCOL, 0, "a frame of version %u, not %d", wire.version,
+        return nc_err_set(err, NC_ERR_PROTOCOL, 0, "unsupported frame version %u, expected %d", wire.version,
                           NC_FRAME_VERSION);
-    if (get32(wire.check) != nc_crc32(seed, &wire, offsetof(struct wire_header, check)))
+    if (get_be32(wire.check) != nc_crc32(seed, &wire, offsetof(struct wire_header, check)))
         return nc_err_set(err, NC_ERR_PROTOCOL, 0,
-                          "a header whose checksum does not hold, or of another link");
-    if (any(wire.reserved, sizeof wire.reserved))
-        return nc_err_set(err, NC_ERR_PROTOCOL, 0, "a header whose reserved bytes are in use");
+                          "frame header checksum mismatch: corrupt or from another link");
+    if (any_nonzero(wire.reserved, sizeof wire.reserved))
+        return nc_err_set(err, NC_ERR_PROTOCOL, 0, "frame header has non-zero reserved bytes");
     memset(&frame, 0, sizeof frame);
     frame.type = wire.type;
     frame.flags = wire.flags;
     frame.codec = wire.codec;
-    frame.stream = get32(wire.stream);
-    frame.epoch = get32(wire.epoch);
-    frame.sequence = get64(wire.sequence);
-    frame.object = get32(wire.object);
-    frame.generation = get32(wire.generation);
-    frame.offset = get64(wire.offset);
-    frame.raw_size = get32(wire.raw_size);
-    frame.wire_size = get32(wire.wire_size);
-    frame.base = get32(wire.base);
-    fault = fault_of(&frame, max_chunk);
+    frame.stream = get_be32(wire.stream);
+    frame.epoch = get_be32(wire.epoch);
+    frame.sequence = get_be64(wire.sequence);
+    frame.object = get_be32(wire.object);
+    frame.generation = get_be32(wire.generation);
+    frame.offset = get_be64(wire.offset);
+    frame.raw_size = get_be32(wire.raw_size);
+    frame.wire_size = get_be32(wire.wire_size);
+    frame.base = get_be32(wire.base);
+    fault = validate_frame(&frame, max_chunk);
     if (fault != NULL)
         return nc_err_set(err, NC_ERR_PROTOCOL, 0, "%s (type %u, sizes %u and %u, offset %llu)",
                           fault, frame.type, frame.raw_size, frame.wire_size,
@@ -265,14 +265,14 @@ void nc_frame_ack_write(const struct nc_frame_ack *ack, uint8_t ret_bytes[NC_FRA
 
     memset(&wire, 0, sizeof wire);
     wire.kind = ack->kind;
-    put32(wire.object, ack->object);
-    put32(wire.generation, ack->generation);
-    put64(wire.offset, ack->offset);
-    put64(wire.value, ack->value);
+    put_be32(wire.object, ack->object);
+    put_be32(wire.generation, ack->generation);
+    put_be64(wire.offset, ack->offset);
+    put_be64(wire.value, ack->value);
     memcpy(ret_bytes, &wire, sizeof wire);
 }
 
-static int value_is_possible(const struct nc_frame_ack *ack)
+static int is_valid_ack_value(const struct nc_frame_ack *ack)
 {
     switch (ack->kind) {
     case NC_ACK_CHUNK:
@@ -280,7 +280,7 @@ static int value_is_possible(const struct nc_frame_ack *ack)
         return ack->value >= 1 && ack->value <= NC_FRAME_MAX_CHUNK &&
                ack->offset <= (uint64_t)INT64_MAX - ack->value;
     case NC_ACK_SEGMENT:
-        /* No bytes: the END of the byte stream arrived. */
+        /* A value of 0 acknowledges the END of the byte stream. */
         return ack->value <= NC_FRAME_MAX_CHUNK && ack->offset <= (uint64_t)INT64_MAX - ack->value;
     case NC_ACK_ZERO:
         return ack->value >= 1 && ack->value <= INT64_MAX &&
@@ -288,7 +288,7 @@ static int value_is_possible(const struct nc_frame_ack *ack)
     case NC_ACK_READ:
         return ack->value == 0;
     default:
-        /* Numbers that this version does not know are read as SYSTEM. */
+        /* Unknown error numbers are read as SYSTEM. */
         return ack->value >= 1 && ack->value <= UINT16_MAX && ack->offset <= NC_ACK_MAX_ERRNO;
     }
 }
@@ -302,21 +302,20 @@ int nc_frame_ack_read(const uint8_t bytes[NC_FRAME_ACK_BYTES], struct nc_frame_a
     memcpy(&wire, bytes, sizeof wire);
     memset(&ack, 0, sizeof ack);
     ack.kind = wire.kind;
-    ack.object = get32(wire.object);
-    ack.generation = get32(wire.generation);
-    ack.offset = get64(wire.offset);
-    ack.value = get64(wire.value);
+    ack.object = get_be32(wire.object);
+    ack.generation = get_be32(wire.generation);
+    ack.offset = get_be64(wire.offset);
+    ack.value = get_be64(wire.value);
     if (ack.kind < NC_ACK_CHUNK || ack.kind >= NC_ACK_MAX)
-        return nc_err_set(err, NC_ERR_PROTOCOL, 0, "an acknowledgement of kind %u", ack.kind);
-    if (any(wire.reserved, sizeof wire.reserved) ||
-        any(wire.reserved_too, sizeof wire.reserved_too))
-        return nc_err_set(err, NC_ERR_PROTOCOL, 0,
-                          "an acknowledgement whose reserved bytes are in use");
+        return nc_err_set(err, NC_ERR_PROTOCOL, 0, "unknown acknowledgement kind %u", ack.kind);
+    if (any_nonzero(wire.reserved, sizeof wire.reserved) ||
+        any_nonzero(wire.reserved2, sizeof wire.reserved2))
+        return nc_err_set(err, NC_ERR_PROTOCOL, 0, "acknowledgement has non-zero reserved bytes");
     if (ack.object == 0)
-        return nc_err_set(err, NC_ERR_PROTOCOL, 0, "an acknowledgement of no object");
-    if (ack.offset > INT64_MAX || !value_is_possible(&ack))
+        return nc_err_set(err, NC_ERR_PROTOCOL, 0, "acknowledgement has no object id");
+    if (ack.offset > INT64_MAX || !is_valid_ack_value(&ack))
         return nc_err_set(err, NC_ERR_PROTOCOL, 0,
-                          "an acknowledgement of kind %u at %llu with %llu", ack.kind,
+                          "invalid acknowledgement: kind %u, offset %llu, value %llu", ack.kind,
                           (unsigned long long)ack.offset, (unsigned long long)ack.value);
     *ret_ack = ack;
     return NC_ERR_OK;
@@ -368,13 +367,13 @@ int nc_frame_key(const uint8_t secret[NC_CRYPTO_HASH_BYTES],
     static_assert(sizeof info == 20 + 32 + 1 + 4 + 4, "info");
     static_assert(sizeof *ret_key == NC_CRYPTO_KEY_BYTES + NC_CRYPTO_NONCE_BYTES, "nc_frame_key");
     if (direction != 0 && direction != 1)
-        return nc_err_set(err, NC_ERR_INVALID, 0, "direction %d", direction);
+        return nc_err_set(err, NC_ERR_INVALID, 0, "invalid key direction %d", direction);
     memcpy(info.label, KEY_LABEL, sizeof info.label);
     memcpy(info.context, context, sizeof info.context);
     info.direction = (uint8_t)direction;
-    put32(info.stream, stream);
-    put32(info.epoch, epoch);
-    /* The struct is the expansion: key first, then iv, nothing between. */
+    put_be32(info.stream, stream);
+    put_be32(info.epoch, epoch);
+    /* Expand directly into the struct: key, then iv, without padding. */
     return nc_hkdf_expand(secret, &info, sizeof info, (uint8_t *)ret_key, sizeof *ret_key, err);
 }
 
@@ -390,6 +389,6 @@ int nc_frame_seed(const uint8_t secret[NC_CRYPTO_HASH_BYTES],
     memcpy(info + sizeof SEED_LABEL - 1, context, NC_CRYPTO_HASH_BYTES);
     code = nc_hkdf_expand(secret, info, sizeof info, seed, sizeof seed, err);
     if (code == NC_ERR_OK)
-        *ret_seed = get32(seed);
+        *ret_seed = get_be32(seed);
     return code;
 }

@@ -1,4 +1,4 @@
-/* HDE: which codec a chunk gets; see nc_hde.h. */
+/* HDE: per-chunk codec selection; see nc_hde.h. */
 #include "nc_hde.h"
 
 #include <math.h>
@@ -14,14 +14,13 @@ static const struct {
     {NC_CODEC_ZSTD, 3}, {NC_CODEC_ZSTD, 6}, {NC_CODEC_ZSTD, 9},
 };
 
-/* Ratios of the sample at which the next class begins, and one in the middle of each class. */
+/* Each class's lowest sample compression ratio, and its typical ratio. */
 static const double CLASS_FROM[NC_HDE_CLASSES] = {0, 1.03, 1.15, 1.4, 1.8, 2.5, 4, 8};
 static const double CLASS_RATIO[NC_HDE_CLASSES] = {1, 1.08, 1.25, 1.6, 2.1, 3.1, 5.5, 15};
 
-/* Guesses until something was measured, on one core of a 2020s server: nanoseconds a byte, of what
- * cannot be compressed, of what can, and of what nearly vanishes; and how much more than by the
- * sample's lz4 a rung gains (ratio - 1 as a multiple). They are wrong by some factor everywhere,
- * which nc_hde_chooser.machine corrects as soon as one rung was measured. */
+/* Initial estimates for one core of a 2020s server: nanoseconds per byte for incompressible,
+ * compressible and highly compressible data, and the rung's gain (ratio - 1) relative to the
+ * sample's lz4. nc_hde_chooser.cpu_factor corrects them once any rung has been measured. */
 static const struct {
     double ns[3];
     double gain;
@@ -30,49 +29,45 @@ static const struct {
     {{0.8, 3.4, 0.9}, 1.9}, {{4, 9, 3}, 2.1},      {{10, 22, 6}, 2.15},
 };
 
-/* What is not known of a link: 400 Mbit/s, where neither the cheapest nor the dearest rung is far
- * from right, and the one between them is soon found to be too slow on a faster one. */
-#define LINK_GUESS 0.05
+/* Assumed rate of an unmeasured link, in bytes per nanosecond (400 Mbit/s). No rung is far from
+ * optimal there, and a faster link soon shows the chosen one to be too slow. */
+#define DEFAULT_BYTES_PER_NS 0.05
 #define LINK_SPREAD 3
-/* A glimpse needs a few ticks of the kernel's clock, and more than TCP's first flights. */
-#define GLIMPSE_NS 8e6
-#define GLIMPSE_BYTES 128e3
-#define GLIMPSE_SPREAD 1.3
-/* Of a smaller piece, much of the time is that of setting the codec up. */
-#define TELLING_BYTES 256e3
-/* Bytes of a window that say something about a link: less may be what a token bucket on the path,
- * or a queue, lets through before its rate begins. */
-#define EVIDENCE_BYTES 1e6
-/* Times what a link was believed to take that it is believed to take next, on the word of a burst.
- */
-#define MOST_RAISE 4
-#define LEARN 0.25
-/* The last bytes that a cost is the mean of, about. */
+/* An early estimate needs a few kernel clock ticks and more data than TCP's first flights. */
+#define EARLY_MIN_NS 8e6
+#define EARLY_MIN_BYTES 128e3
+#define EARLY_SPREAD 1.3
+/* For smaller chunks, codec setup dominates the time. */
+#define FULL_WEIGHT_BYTES 256e3
+/* Smaller windows may only reflect a token bucket's or queue's burst, not the link rate. */
+#define MIN_WINDOW_BYTES 1e6
+/* Maximum factor by which one burst raises the link estimate. */
+#define MAX_RAISE_FACTOR 4
+#define LEARNING_RATE 0.25
+/* Approximate number of recent bytes that a cost is averaged over. */
 #define COST_BYTES 16e6
-/* The same of CPU time: so much of it, and at first so much that nothing interrupted. One chunk
- * whose thread had to wait says little, and is taken for no more than this many times what was
- * expected. */
-#define CROWD_NS 100e6
-#define CROWD_FIRST_NS 10e6
-#define INTERRUPTED 4
-/* A class tries a rung beside its best every so many chunks, if that is not sure to be much worse:
- * a share of its chunks that cannot cost more than 0.5 % of the time. */
-#define EXPLORE_EVERY 64
-#define EXPLORE_ABOVE 0.7
-/* What was never measured is a guess, and tried once if it would be better were it this many times
- * as fast as guessed. */
-#define TRY_TIMES 3
-/* Chunks after which what was measured is worth being measured again. */
-#define STALE 256
-/* A rung has to be this much better than the one in use. */
-#define BETTER 1.02
+/* CPU time that contention is averaged over, and the uncontended time assumed at the start. One
+ * delayed chunk counts as at most MAX_DELAY_FACTOR times the expected duration. */
+#define CONTENTION_NS 100e6
+#define CONTENTION_SEED_NS 10e6
+#define MAX_DELAY_FACTOR 4
+/* Every so many chunks a class tries a neighbouring rung, unless it is predicted to be much worse.
+ * This costs at most 0.5 % of the time. */
+#define EXPLORE_CHUNKS 64
+#define EXPLORE_MIN_SHARE 0.7
+/* Try an unmeasured rung once if it would win at this multiple of its estimated speed. */
+#define TRIAL_SPEEDUP 3
+/* Chunks after which a measurement is stale. */
+#define STALE_CHUNKS 256
+/* Hysteresis: a rung must beat the current one by this factor. */
+#define SWITCH_FACTOR 1.02
 #define FIRST_WINDOW_NS UINT64_C(5000000)
 #define WINDOW_NS UINT64_C(100000000)
-#define AGAIN_WINDOWS 2
-#define FIRST_HOLD_NS UINT64_C(1000000000)
-#define LAST_HOLD_NS UINT64_C(16000000000)
-/* A rung's share of a window above which the window says something about it. */
-#define MOST 0.8
+#define REPROBE_WINDOWS 2
+#define MIN_HOLD_NS UINT64_C(1000000000)
+#define MAX_HOLD_NS UINT64_C(16000000000)
+/* A window is attributed to a rung that encoded at least this share of its bytes. */
+#define DOMINANT_SHARE 0.8
 
 int nc_hde_codec(int rung)
 {
@@ -99,12 +94,12 @@ uint32_t nc_hde_ladder(unsigned codecs, int level_min, int level_max)
     return allowed;
 }
 
-static double guessed_ns(int content_class, int rung)
+static double default_encode_ns(int content_class, int rung)
 {
     return GUESS[rung].ns[content_class == 0 ? 0 : content_class == NC_HDE_CLASSES - 1 ? 2 : 1];
 }
 
-static double guessed_ratio(int content_class, int rung)
+static double default_ratio(int content_class, int rung)
 {
     return 1 + (CLASS_RATIO[content_class] - 1) * GUESS[rung].gain;
 }
@@ -115,11 +110,11 @@ void nc_hde_open(struct nc_hde_chooser *chooser, uint32_t allowed, double link)
     chooser->allowed = allowed | 1u << NC_HDE_RAW;
     chooser->cores = 1;
     chooser->link_known = link > 0;
-    chooser->link = link > 0 ? link * 1e-9 : LINK_GUESS;
-    chooser->hold_ns = FIRST_HOLD_NS;
+    chooser->link = link > 0 ? link * 1e-9 : DEFAULT_BYTES_PER_NS;
+    chooser->hold_ns = MIN_HOLD_NS;
     chooser->content = (struct nc_hde_cost){COST_BYTES, 0.15 * COST_BYTES};
     chooser->wire = (struct nc_hde_cost){COST_BYTES, 0.4 * COST_BYTES};
-    chooser->crowd = (struct nc_hde_cost){CROWD_FIRST_NS, CROWD_FIRST_NS};
+    chooser->crowd = (struct nc_hde_cost){CONTENTION_SEED_NS, CONTENTION_SEED_NS};
     chooser->machine = 1;
     for (int rung = 0; rung < NC_HDE_RUNGS; rung++)
         chooser->truth[rung] = 1;
@@ -127,8 +122,8 @@ void nc_hde_open(struct nc_hde_chooser *chooser, uint32_t allowed, double link)
         for (int rung = 0; rung < NC_HDE_RUNGS; rung++) {
             struct nc_hde_known *known = &chooser->known[class][rung];
 
-            known->encode_ns = guessed_ns(class, rung);
-            known->ratio = guessed_ratio(class, rung);
+            known->encode_ns = default_encode_ns(class, rung);
+            known->ratio = default_ratio(class, rung);
         }
     }
 }
@@ -143,8 +138,8 @@ int nc_hde_class(size_t size, size_t coded)
     return class;
 }
 
-/* The measured rung of the class that is nearest; NC_HDE_RAW: there is none. */
-static int nearest_known(const struct nc_hde_chooser *chooser, int content_class, int rung)
+/* Return the class's nearest measured rung, or NC_HDE_RAW if there is none. */
+static int nearest_measured(const struct nc_hde_chooser *chooser, int content_class, int rung)
 {
     for (int step = 1; step < NC_HDE_RUNGS; step++) {
         for (int sign = 1; sign >= -1; sign -= 2) {
@@ -158,8 +153,8 @@ static int nearest_known(const struct nc_hde_chooser *chooser, int content_class
     return NC_HDE_RAW;
 }
 
-/* What was measured; or else the guess, corrected by how wrong it was for its neighbour. */
-static struct nc_hde_known believed(const struct nc_hde_chooser *chooser, int content_class,
+/* Return a rung's measured speed and ratio, or defaults scaled by a measured neighbour. */
+static struct nc_hde_known estimate_rung(const struct nc_hde_chooser *chooser, int content_class,
                                     int rung)
 {
     struct nc_hde_known known = chooser->known[content_class][rung];
@@ -167,14 +162,14 @@ static struct nc_hde_known believed(const struct nc_hde_chooser *chooser, int co
 
     if (known.count > 0 || rung == NC_HDE_RAW)
         return known;
-    neighbour = nearest_known(chooser, content_class, rung);
+    neighbour = nearest_measured(chooser, content_class, rung);
     if (neighbour == NC_HDE_RAW) {
         known.encode_ns *= chooser->machine;
     } else {
         const struct nc_hde_known *other = &chooser->known[content_class][neighbour];
-        double gained = guessed_ratio(content_class, neighbour) - 1;
+        double gained = default_ratio(content_class, neighbour) - 1;
 
-        known.encode_ns *= other->encode_ns / guessed_ns(content_class, neighbour);
+        known.encode_ns *= other->encode_ns / default_encode_ns(content_class, neighbour);
         if (gained > 0)
             known.ratio = 1 + (known.ratio - 1) * (other->ratio - 1) / gained;
         if (known.ratio < 1)
@@ -183,20 +178,20 @@ static struct nc_hde_known believed(const struct nc_hde_chooser *chooser, int co
     return known;
 }
 
-/* Nanoseconds that one of CPU time takes. */
+/* Return the CPU contention: wall time per unit of CPU time. */
 static double crowd(const struct nc_hde_chooser *chooser)
 {
     return chooser->crowd.ns / chooser->crowd.bytes;
 }
 
-/* With an encoder so many times as fast as believed, over such a link. */
+/* Predict goodput for the given link rate and an encoder `speedup` times as fast as estimated. */
 static double goodput_at(const struct nc_hde_chooser *chooser, int content_class, int rung,
-                         double times, double link)
+                         double speedup, double link)
 {
-    const struct nc_hde_known known = believed(chooser, content_class, rung);
+    const struct nc_hde_known known = estimate_rung(chooser, content_class, rung);
     double encoders =
         chooser->truth[rung] * chooser->cores /
-        (known.encode_ns * crowd(chooser) / times + chooser->content.ns / chooser->content.bytes +
+        (known.encode_ns * crowd(chooser) / speedup + chooser->content.ns / chooser->content.bytes +
          chooser->wire.ns / chooser->wire.bytes / known.ratio);
 
     link *= known.ratio;
@@ -208,23 +203,23 @@ double nc_hde_goodput(const struct nc_hde_chooser *chooser, int content_class, i
     return goodput_at(chooser, content_class, rung, 1, chooser->link);
 }
 
-/* What rungs are compared by. Of a link that is not known it is what they are worth over a slow one
- * and over a fast one: the best for the one between them may be far from right on both. */
-static double worth(const struct nc_hde_chooser *chooser, int content_class, int rung)
+/* Score a rung by predicted goodput. For an unmeasured link, use the geometric mean over a slow and
+ * a fast link: the best rung for the midpoint may be poor at both. */
+static double score_rung(const struct nc_hde_chooser *chooser, int content_class, int rung)
 {
-    double spread = chooser->glimpsed ? GLIMPSE_SPREAD : LINK_SPREAD;
+    double spread = chooser->glimpsed ? EARLY_SPREAD : LINK_SPREAD;
 
     if (chooser->link_known)
         return nc_hde_goodput(chooser, content_class, rung);
-    /* A few per cent fewer bytes for several times the work: not on a guess alone. */
+    /* Without any measurement, do not spend several times the CPU to save a few per cent. */
     if (!chooser->glimpsed && rung > NC_HDE_ZSTD_3 && (chooser->allowed >> NC_HDE_ZSTD_3 & 1) != 0)
         return 0;
     return sqrt(goodput_at(chooser, content_class, rung, 1, chooser->link / spread) *
                 goodput_at(chooser, content_class, rung, 1, chooser->link * spread));
 }
 
-/* A neighbour of the best on the ladder that is not known, or not any more, and may be as good. */
-static int worth_a_try(const struct nc_hde_chooser *chooser, int content_class, int best)
+/* Return a promising unmeasured or stale neighbour of rung `best`, or else `best`. */
+static int pick_trial_rung(const struct nc_hde_chooser *chooser, int content_class, int best)
 {
     double goodput = nc_hde_goodput(chooser, content_class, best);
 
@@ -236,10 +231,10 @@ static int worth_a_try(const struct nc_hde_chooser *chooser, int content_class, 
         if (rung <= NC_HDE_RAW || rung >= NC_HDE_RUNGS)
             continue;
         if (chooser->known[content_class][rung].count == 0
-                ? goodput_at(chooser, content_class, rung, TRY_TIMES, chooser->link) >
-                      goodput * BETTER
-                : chooser->known[content_class][rung].age > STALE &&
-                      nc_hde_goodput(chooser, content_class, rung) > EXPLORE_ABOVE * goodput)
+                ? goodput_at(chooser, content_class, rung, TRIAL_SPEEDUP, chooser->link) >
+                      goodput * SWITCH_FACTOR
+                : chooser->known[content_class][rung].age > STALE_CHUNKS &&
+                      nc_hde_goodput(chooser, content_class, rung) > EXPLORE_MIN_SHARE * goodput)
             return rung;
     }
     return best;
@@ -250,20 +245,20 @@ int nc_hde_decide(struct nc_hde_chooser *chooser, int content_class, size_t size
 {
     int before = chooser->best[content_class];
     int best = (chooser->allowed >> before & 1) != 0 ? before : NC_HDE_RAW;
-    double most = worth(chooser, content_class, best) * BETTER;
-    /* A rung that is not known is tried on one chunk before others follow, unless none is known:
-     * all streams choose before the first has an answer. */
-    bool measured = nearest_known(chooser, content_class, best) != NC_HDE_RAW ||
+    double max = score_rung(chooser, content_class, best) * SWITCH_FACTOR;
+    /* Try an unmeasured rung on one chunk first, unless no rung is measured yet: all streams choose
+     * before the first result arrives. */
+    bool measured = nearest_measured(chooser, content_class, best) != NC_HDE_RAW ||
                     chooser->known[content_class][best].count > 0;
     int rung;
 
     for (int other = 0; other < NC_HDE_RUNGS; other++) {
-        double goodput = worth(chooser, content_class, other);
+        double goodput = score_rung(chooser, content_class, other);
 
-        if (other == best || (chooser->allowed >> other & 1) == 0 || goodput <= most ||
+        if (other == best || (chooser->allowed >> other & 1) == 0 || goodput <= max ||
             (chooser->known[content_class][other].trying && measured))
             continue;
-        most = goodput;
+        max = goodput;
         best = other;
     }
     if (best != before)
@@ -273,9 +268,9 @@ int nc_hde_decide(struct nc_hde_chooser *chooser, int content_class, size_t size
                                             : NC_HDE_WHY_CONTENT;
     chooser->best[content_class] = (uint8_t)best;
     rung = best;
-    if (++chooser->explored[content_class] >= EXPLORE_EVERY) {
+    if (++chooser->explored[content_class] >= EXPLORE_CHUNKS) {
         chooser->explored[content_class] = 0;
-        rung = worth_a_try(chooser, content_class, best);
+        rung = pick_trial_rung(chooser, content_class, best);
     }
     for (int other = 0; other < NC_HDE_RUNGS; other++)
         chooser->known[content_class][other].age++;
@@ -289,22 +284,22 @@ int nc_hde_decide(struct nc_hde_chooser *chooser, int content_class, size_t size
     return rung;
 }
 
-static double towards(double old, double seen, double share)
+static double lerp(double old, double seen, double share)
 {
     return old + (seen - old) * share;
 }
 
-static double within(double value, double least, double most)
+static double clamp(double value, double min, double max)
 {
-    return value < least ? least : value > most ? most : value;
+    return value < min ? min : value > max ? max : value;
 }
 
-static void add(struct nc_hde_cost *cost, double bytes, double ns, double most)
+static void add_cost(struct nc_hde_cost *cost, double bytes, double ns, double max)
 {
     cost->bytes += bytes;
     cost->ns += ns;
-    if (cost->bytes > most) {
-        double share = most / cost->bytes;
+    if (cost->bytes > max) {
+        double share = max / cost->bytes;
 
         cost->bytes *= share;
         cost->ns *= share;
@@ -318,58 +313,58 @@ void nc_hde_learn(struct nc_hde_chooser *chooser, int content_class, int rung, s
     double ratio = (double)size / (double)(wire > 0 ? wire : 1);
     double ns = encode_ns / (double)size;
     double share = (double)size / (known->weight + (double)size);
-    double telling = within((double)size / TELLING_BYTES, 0, 1);
+    double confidence = clamp((double)size / FULL_WEIGHT_BYTES, 0, 1);
 
     if (rung == NC_HDE_RAW)
         return; /* costs nothing, gains nothing */
-    add(&chooser->crowd, encode_ns,
-        within(took_ns, encode_ns, INTERRUPTED * encode_ns * crowd(chooser)), CROWD_NS);
-    known->ratio = towards(known->ratio, ratio, share);
-    known->encode_ns = towards(known->encode_ns, ns, share);
-    known->weight = (known->weight + (double)size) * (1 - LEARN);
+    add_cost(&chooser->crowd, encode_ns,
+        clamp(took_ns, encode_ns, MAX_DELAY_FACTOR * encode_ns * crowd(chooser)), CONTENTION_NS);
+    known->ratio = lerp(known->ratio, ratio, share);
+    known->encode_ns = lerp(known->encode_ns, ns, share);
+    known->weight = (known->weight + (double)size) * (1 - LEARNING_RATE);
     known->age = 0;
     known->trying = false;
     if (known->count < UINT32_MAX)
         known->count++;
-    chooser->machine = within(
-        towards(chooser->machine, ns / guessed_ns(content_class, rung), 0.1 * telling), 0.1, 20);
+    chooser->machine = clamp(
+        lerp(chooser->machine, ns / default_encode_ns(content_class, rung), 0.1 * confidence), 0.1, 20);
 }
 
 void nc_hde_learn_rest(struct nc_hde_chooser *chooser, size_t size, double content_ns, size_t wire,
                        double wire_ns)
 {
-    add(&chooser->content, (double)size, content_ns, COST_BYTES);
-    add(&chooser->wire, (double)wire, wire_ns, COST_BYTES);
+    add_cost(&chooser->content, (double)size, content_ns, COST_BYTES);
+    add_cost(&chooser->wire, (double)wire, wire_ns, COST_BYTES);
 }
 
 void nc_hde_glimpse(struct nc_hde_chooser *chooser, double wire, double busy_ns)
 {
-    if (chooser->link_known || wire < GLIMPSE_BYTES || busy_ns < GLIMPSE_NS)
+    if (chooser->link_known || wire < EARLY_MIN_BYTES || busy_ns < EARLY_MIN_NS)
         return;
-    /* Streams are not all busy at once on a fast link, which then seems faster than it is; and its
-     * first window comes soon. */
-    if (!chooser->glimpsed && wire / busy_ns >= LINK_GUESS)
+    /* On a fast link the streams are not all busy at once, which inflates the estimate; its first
+     * window ends soon anyway. */
+    if (!chooser->glimpsed && wire / busy_ns >= DEFAULT_BYTES_PER_NS)
         return;
     chooser->link = wire / busy_ns;
     chooser->glimpsed = true;
 }
 
-/* The window was bound by the encoders, so that it tells how wrong their prediction is: the CPUs
- * may be others' as well, the receiver's among them on the same host. */
-static void correct(struct nc_hde_chooser *chooser, const struct nc_hde_window *window)
+/* Calibrate predicted goodput against an encoder-bound window. The CPUs may be shared, for example
+ * with a receiver on the same host. */
+static void calibrate_goodput(struct nc_hde_chooser *chooser, const struct nc_hde_window *window)
 {
     double all = 0;
 
     for (int rung = 0; rung < NC_HDE_RUNGS; rung++)
         all += chooser->window_bytes[rung];
     for (int rung = 0; rung < NC_HDE_RUNGS; rung++) {
-        if (all <= 0 || chooser->window_bytes[rung] < MOST * all)
+        if (all <= 0 || chooser->window_bytes[rung] < DOMINANT_SHARE * all)
             continue;
-        /* What was decided in a window and what was acknowledged in it are not the same chunks. */
+        /* The chunks decided and those acknowledged in a window are not the same. */
         double seen = window->content / all * chooser->window_predicted_ns / window->ns;
 
         chooser->truth[rung] =
-            within(chooser->truth[rung] * towards(1, within(seen, 0.5, 1.5), 0.3), 0.2, 1.2);
+            clamp(chooser->truth[rung] * lerp(1, clamp(seen, 0.5, 1.5), 0.3), 0.2, 1.2);
     }
 }
 
@@ -389,38 +384,37 @@ void nc_hde_observe(struct nc_hde_chooser *chooser, const struct nc_hde_window *
     if (!window->held) {
         chooser->encoder_bound = window->idle < NC_HDE_BUSY_IDLE;
         if (!chooser->encoder_bound) {
-            /* The threads waited for the link: it takes no more than this. */
+            /* The threads waited for the link, so this is its capacity. */
             if (chooser->raised) {
                 bool wrong = rate < 0.7 * chooser->raised_to;
 
                 chooser->raised = false;
-                chooser->hold_ns = !wrong                                ? FIRST_HOLD_NS
-                                   : chooser->hold_ns * 2 > LAST_HOLD_NS ? LAST_HOLD_NS
+                chooser->hold_ns = !wrong                                ? MIN_HOLD_NS
+                                   : chooser->hold_ns * 2 > MAX_HOLD_NS ? MAX_HOLD_NS
                                                                          : chooser->hold_ns * 2;
                 chooser->hold_until_ns = wrong ? window->now_ns + chooser->hold_ns : 0;
                 if (wrong)
                     chooser->link = rate;
             }
-            chooser->link = chooser->link_known ? towards(chooser->link, rate, 0.5) : rate;
+            chooser->link = chooser->link_known ? lerp(chooser->link, rate, 0.5) : rate;
             chooser->link_known = true;
         } else {
-            /* A burst may be what a token bucket on the path lets through: in steps, each of which
-             * the link is to bear out. */
-            double burst = within(window->burst, 0, MOST_RAISE * chooser->link);
+            /* A burst may only reflect a token bucket: raise in steps and verify each. */
+            double burst = clamp(window->burst, 0, MAX_RAISE_FACTOR * chooser->link);
             double seen = rate > burst ? rate : burst;
 
-            if (rate > chooser->link && window->wire >= EVIDENCE_BYTES)
-                chooser->link = rate; /* this much got over, whatever was believed */
-            if (seen > 1.1 * chooser->link && window->wire >= EVIDENCE_BYTES &&
+            if (rate > chooser->link && window->wire >= MIN_WINDOW_BYTES)
+                chooser->link = rate; /* observed, so a lower bound */
+            if (seen > 1.1 * chooser->link && window->wire >= MIN_WINDOW_BYTES &&
                 window->now_ns >= chooser->hold_until_ns) {
                 chooser->link = chooser->raised_to = seen;
                 chooser->raised = true;
                 chooser->link_known = true;
-                /* Soon to be borne out, or to be raised further. */
+                /* Shorten the next windows to verify or raise again soon. */
                 chooser->windows =
-                    chooser->windows < AGAIN_WINDOWS ? chooser->windows : AGAIN_WINDOWS;
+                    chooser->windows < REPROBE_WINDOWS ? chooser->windows : REPROBE_WINDOWS;
             }
-            correct(chooser, window);
+            calibrate_goodput(chooser, window);
         }
     }
     memset(chooser->window_bytes, 0, sizeof chooser->window_bytes);
