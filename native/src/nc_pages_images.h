@@ -1,20 +1,20 @@
-/* Pages that both sides find in an image: where its blocks lie, and what they hold. */
+/* Deduplication of guest pages against disk images that both sides have. */
 #ifndef NC_PAGES_IMAGES_H
 #define NC_PAGES_IMAGES_H
 
 #include "nc_crypto.h"
 #include "nc_pages_private.h"
 
-/* --- An NBD server, as a client that reads ---------------------------------------------------- */
+/* --- Read-only NBD client -------------------------------------------------------------------- */
 
 #define NBD_NAME_BYTES 16
 
-/* Of the export "image/<number>". */
+/* Negotiate the export "image/<number>" and return its size. */
 int nc_pages_nbd_open(int socket, int number, uint64_t *ret_size, struct nc_err *err);
-/* Many may be asked for at once; answers come in any order, each with what was given as `handle`.
- */
+/* Send a read request. Requests may be pipelined; replies come in any order, matched by
+ * `handle`. */
 int nc_pages_nbd_ask(int socket, uint64_t handle, uint64_t offset, size_t size, struct nc_err *err);
-/* Its bytes follow, and are the caller's to read. SYSTEM: the server could not read them. */
+/* Read a reply header; the caller then reads the data. SYSTEM: the server's read failed. */
 int nc_pages_nbd_answer(int socket, uint64_t *ret_handle, struct nc_err *err);
 int nc_pages_nbd_data(int socket, uint8_t *ret_data, size_t size, struct nc_err *err);
 
@@ -22,11 +22,11 @@ int nc_pages_nbd_data(int socket, uint8_t *ret_data, size_t size, struct nc_err 
 
 struct image_index;
 
-/* Reads all of `file`. INTEGRITY: it is no index. */
+/* Load an index from `file`. INTEGRITY: invalid index file. */
 int nc_pages_index_open(int file, struct image_index **ret_index, struct nc_err *err);
 void nc_pages_index_close(struct image_index *index);
 const uint8_t *nc_pages_index_key(const struct image_index *index);
-/* Whether the image has a block that holds `content`, a page. */
+/* Look up the image block whose content equals the given page. */
 bool nc_pages_index_find(const struct image_index *index, const uint8_t *content,
                          uint32_t *ret_block, uint8_t ret_tag[FOUND_TAG]);
 
@@ -39,8 +39,7 @@ int nc_pages_source_open(int socket, int number, struct image_source **ret_sourc
 void nc_pages_source_close(struct image_source *source);
 int nc_pages_source_key(struct image_source *source, const uint8_t key[NC_CRYPTO_KEY_BYTES],
                         struct nc_err *err);
-/* Pages of an instruction FOUND into the guest's memory. INTEGRITY: the image holds something else.
- */
+/* Copy a FOUND instruction's pages into guest RAM. INTEGRITY: the image content differs. */
 int nc_pages_source_copy(struct image_source *source, const uint8_t *found, size_t count,
                          uint8_t *memory, uint64_t pages, struct nc_err *err);
 

@@ -8,17 +8,17 @@
 
 #include "nc_zero.h"
 
-#define MAGIC 0x4e43504147455331u /* "NCPAGES1": the format's number is its last digit */
-/* Magic, entries, key. */
-#define HEADER (16 + NC_CRYPTO_KEY_BYTES)
-#define TAG 12
-/* 128 MiB, for 32 GiB of data. What an image has beyond is sent as any other page. */
-#define MOST_ENTRIES ((size_t)1 << 23)
-#define PIECE ((size_t)1 << 20)
+#define MAGIC 0x4e43504147455331u /* "NCPAGES1": the last digit is the format version */
+/* Magic, entry count, key. */
+#define HEADER_BYTES (16 + NC_CRYPTO_KEY_BYTES)
+#define TAG_BYTES 12
+/* 128 MiB of index for 32 GiB of data; further blocks are not deduplicated. */
+#define MAX_ENTRIES ((size_t)1 << 23)
+#define READ_BYTES ((size_t)1 << 20)
 
 /* Sorted by tag. */
 struct entry {
-    uint8_t tag[TAG];
+    uint8_t tag[TAG_BYTES];
     uint8_t block[4];
 };
 
@@ -29,9 +29,9 @@ struct image_index {
     struct nc_aead *aead;
 };
 
-static int compare(const void *a, const void *b)
+static int compare_tags(const void *a, const void *b)
 {
-    return memcmp(a, b, TAG);
+    return memcmp(a, b, TAG_BYTES);
 }
 
 static int open_aead(struct image_index *index, struct nc_err *err)
@@ -41,16 +41,16 @@ static int open_aead(struct image_index *index, struct nc_err *err)
     return nc_aead_open(index->key, zeros, 1, &index->aead, err);
 }
 
-/* --- Made ------------------------------------------------------------------------------------- */
+/* --- Building -------------------------------------------------------------------------------- */
 
-struct maker {
+struct index_builder {
     struct image_index index;
-    size_t room;
+    size_t capacity;
     uint8_t *piece;
 };
 
-/* `size` bytes of the piece, from `offset` on in the image. */
-static int add_blocks(struct maker *m, uint64_t offset, size_t size, struct nc_err *err)
+/* Index the non-zero blocks in the read buffer: `size` bytes from image offset `offset`. */
+static int add_blocks(struct index_builder *m, uint64_t offset, size_t size, struct nc_err *err)
 {
     for (size_t at = 0; at + NC_PAGES_PAGE <= size; at += NC_PAGES_PAGE) {
         uint8_t tag[NC_CRYPTO_TAG_BYTES];
@@ -59,27 +59,27 @@ static int add_blocks(struct maker *m, uint64_t offset, size_t size, struct nc_e
 
         if (nc_is_zero(m->piece + at, NC_PAGES_PAGE))
             continue;
-        if (m->index.count == m->room) {
-            size_t room = m->room > 0 ? 2 * m->room : 1 << 14;
+        if (m->index.count == m->capacity) {
+            size_t capacity = m->capacity > 0 ? 2 * m->capacity : 1 << 14;
 
-            entry = realloc(m->index.entries, room * sizeof *entry);
+            entry = realloc(m->index.entries, capacity * sizeof *entry);
             if (entry == NULL)
-                return nc_err_set(err, NC_ERR_MEMORY, ENOMEM, "no room for an index");
+                return nc_err_set(err, NC_ERR_MEMORY, ENOMEM, "out of memory for an image index");
             m->index.entries = entry;
-            m->room = room;
+            m->capacity = capacity;
         }
         code =
             nc_aead_seal(m->index.aead, 0, m->piece + at, NC_PAGES_PAGE, NULL, 0, NULL, tag, err);
         if (code != NC_ERR_OK)
             return code;
         entry = &m->index.entries[m->index.count++];
-        memcpy(entry->tag, tag, TAG);
+        memcpy(entry->tag, tag, TAG_BYTES);
         store32(entry->block, (uint32_t)((offset + at) / NC_PAGES_PAGE));
     }
     return NC_ERR_OK;
 }
 
-static int read_ranges(struct maker *m, int socket, const uint64_t *ranges, size_t count,
+static int read_ranges(struct index_builder *m, int socket, const uint64_t *ranges, size_t count,
                        struct nc_err *err)
 {
     uint64_t size = 0;
@@ -92,14 +92,14 @@ static int read_ranges(struct maker *m, int socket, const uint64_t *ranges, size
     for (; code == NC_ERR_OK && count > 0; count--, ranges += 2) {
         uint64_t end = ranges[0] + ranges[1];
 
-        /* Whole blocks, and each once where ranges share one. */
+        /* Round to whole blocks, and read a block shared by two ranges only once. */
         if (from < ranges[0])
             from = ranges[0] - ranges[0] % NC_PAGES_PAGE;
         end += (NC_PAGES_PAGE - end % NC_PAGES_PAGE) % NC_PAGES_PAGE;
         if (end > size)
             end = size;
-        while (code == NC_ERR_OK && from < end && m->index.count < MOST_ENTRIES) {
-            size_t piece = end - from < PIECE ? (size_t)(end - from) : PIECE;
+        while (code == NC_ERR_OK && from < end && m->index.count < MAX_ENTRIES) {
+            size_t piece = end - from < READ_BYTES ? (size_t)(end - from) : READ_BYTES;
             uint64_t handle;
 
             code = nc_pages_nbd_ask(socket, 0, from, piece, err);
@@ -126,7 +126,7 @@ static int write_file(int file, const void *data, size_t size, struct nc_err *er
             bytes += written;
             size -= (size_t)written;
         } else if (errno != EINTR) {
-            return nc_err_set(err, NC_ERR_SYSTEM, errno, "an index cannot be written");
+            return nc_err_set(err, NC_ERR_SYSTEM, errno, "cannot write the image index");
         }
     }
     return NC_ERR_OK;
@@ -134,15 +134,15 @@ static int write_file(int file, const void *data, size_t size, struct nc_err *er
 
 static int write_index(struct image_index *index, int file, struct nc_err *err)
 {
-    uint8_t header[HEADER];
+    uint8_t header[HEADER_BYTES];
     size_t count = 0;
     int code;
 
     if (index->count > 0)
-        qsort(index->entries, index->count, sizeof *index->entries, compare);
+        qsort(index->entries, index->count, sizeof *index->entries, compare_tags);
     for (size_t i = 0; i < index->count; i++) {
-        /* Of blocks that hold the same, one is enough. */
-        if (count == 0 || compare(&index->entries[i], &index->entries[count - 1]) != 0)
+        /* Drop duplicate blocks. */
+        if (count == 0 || compare_tags(&index->entries[i], &index->entries[count - 1]) != 0)
             index->entries[count++] = index->entries[i];
     }
     store64(header, MAGIC);
@@ -155,13 +155,13 @@ static int write_index(struct image_index *index, int file, struct nc_err *err)
 
 int nc_pages_index(int socket, const uint64_t *ranges, size_t count, int file, struct nc_err *err)
 {
-    struct maker m = {.piece = malloc(PIECE)};
+    struct index_builder m = {.piece = malloc(READ_BYTES)};
     int code = NC_ERR_OK;
 
     if (m.piece == NULL)
-        code = nc_err_set(err, NC_ERR_MEMORY, ENOMEM, "no room for an index");
+        code = nc_err_set(err, NC_ERR_MEMORY, ENOMEM, "out of memory for an image index");
     else if (getrandom(m.index.key, sizeof m.index.key, 0) != sizeof m.index.key)
-        code = nc_err_set(err, NC_ERR_SYSTEM, errno, "no random numbers for an index");
+        code = nc_err_set(err, NC_ERR_SYSTEM, errno, "cannot generate the image index key");
     if (code == NC_ERR_OK)
         code = open_aead(&m.index, err);
     if (code == NC_ERR_OK)
@@ -174,33 +174,32 @@ int nc_pages_index(int socket, const uint64_t *ranges, size_t count, int file, s
     return code;
 }
 
-/* --- Used ------------------------------------------------------------------------------------- */
+/* --- Lookup ---------------------------------------------------------------------------------- */
 
-/* What is left of the file into the index. Read, not mapped: a disk that fails would end the whole
- * process. */
+/* Load the index file. Read rather than mapped: an I/O error would otherwise kill the process. */
 static int read_index(struct image_index *index, int file, struct nc_err *err)
 {
-    uint8_t header[HEADER];
+    uint8_t header[HEADER_BYTES];
     struct stat status;
     size_t size, done = 0;
 
     if (fstat(file, &status) != 0 || pread(file, header, sizeof header, 0) != sizeof header ||
-        load64(header) != MAGIC || load64(header + 8) > MOST_ENTRIES + PIECE / NC_PAGES_PAGE)
-        return nc_err_set(err, NC_ERR_INTEGRITY, 0, "this is no index");
+        load64(header) != MAGIC || load64(header + 8) > MAX_ENTRIES + READ_BYTES / NC_PAGES_PAGE)
+        return nc_err_set(err, NC_ERR_INTEGRITY, 0, "invalid image index");
     index->count = (size_t)load64(header + 8);
     memcpy(index->key, header + 16, sizeof index->key);
     size = index->count * sizeof *index->entries;
-    if ((uint64_t)status.st_size != HEADER + size)
-        return nc_err_set(err, NC_ERR_INTEGRITY, 0, "an index is not whole");
+    if ((uint64_t)status.st_size != HEADER_BYTES + size)
+        return nc_err_set(err, NC_ERR_INTEGRITY, 0, "image index has the wrong size");
     index->entries = malloc(size + 1);
     if (index->entries == NULL)
-        return nc_err_set(err, NC_ERR_MEMORY, ENOMEM, "no room for an index");
+        return nc_err_set(err, NC_ERR_MEMORY, ENOMEM, "out of memory for an image index");
     while (done < size) {
         ssize_t got =
-            pread(file, (uint8_t *)index->entries + done, size - done, (off_t)(HEADER + done));
+            pread(file, (uint8_t *)index->entries + done, size - done, (off_t)(HEADER_BYTES + done));
 
         if (got <= 0)
-            return nc_err_set(err, NC_ERR_SYSTEM, errno, "an index cannot be read");
+            return nc_err_set(err, NC_ERR_SYSTEM, errno, "cannot read the image index");
         done += (size_t)got;
     }
     return NC_ERR_OK;
@@ -213,7 +212,7 @@ int nc_pages_index_open(int file, struct image_index **ret_index, struct nc_err 
 
     *ret_index = NULL;
     if (index == NULL)
-        return nc_err_set(err, NC_ERR_MEMORY, ENOMEM, "no room for an index");
+        return nc_err_set(err, NC_ERR_MEMORY, ENOMEM, "out of memory for an image index");
     code = read_index(index, file, err);
     if (code == NC_ERR_OK)
         code = open_aead(index, err);
@@ -247,7 +246,7 @@ bool nc_pages_index_find(const struct image_index *index, const uint8_t *content
     if (index->count == 0 ||
         nc_aead_seal(index->aead, 0, content, NC_PAGES_PAGE, NULL, 0, NULL, tag, NULL) != NC_ERR_OK)
         return false;
-    found = bsearch(tag, index->entries, index->count, sizeof *found, compare);
+    found = bsearch(tag, index->entries, index->count, sizeof *found, compare_tags);
     if (found == NULL)
         return false;
     *ret_block = load32(found->block);

@@ -1,8 +1,8 @@
-/* The waiting guest's memory, as the receiver writes to it.
+/* The receiver's mapping of the destination guest's RAM.
  *
- * Shared memory that comes into being page by page costs up to six times what huge pages do, and
- * unmapping it takes 0.2 s a GiB. Few hosts give it huge pages by themselves, but from Linux 6.1 on
- * each can be asked for. */
+ * Faulting in shared memory page by page costs up to six times as much as huge pages, and unmapping
+ * it takes 0.2 s per GiB. Few hosts use huge pages for it by default, but since Linux 6.1 each can
+ * be requested with MADV_COLLAPSE. */
 #define _GNU_SOURCE
 
 #include "nc_pages_private.h"
@@ -15,10 +15,10 @@
 
 #define HUGE_BYTES ((size_t)2 << 20)
 #define HUGE_PAGES (HUGE_BYTES / NC_PAGES_PAGE)
-/* Pages of a huge one that show that the guest uses it. What it does not use takes no memory. */
-#define IN_USE 16
-/* In a row: the host has no huge pages, and looking for one takes time. */
-#define MOST_REFUSALS 4
+/* Collapse a huge page once this many of its pages are written, so unused RAM stays free. */
+#define COLLAPSE_MIN_PAGES 16
+/* Consecutive failures after which to stop: the host has no huge pages, and trying is slow. */
+#define MAX_COLLAPSE_FAILURES 4
 
 void nc_pages_landing_open(struct landing *landing, uint8_t *memory, uint64_t size)
 {
@@ -26,14 +26,14 @@ void nc_pages_landing_open(struct landing *landing, uint8_t *memory, uint64_t si
     void *aligned;
 
     *landing = (struct landing){.memory = memory, .size = size};
-    /* What QEMU may have touched there: of zeros the sender says nothing. */
+    /* Clear anything QEMU wrote: the sender omits zero pages. */
     if (madvise(memory, size, MADV_REMOVE) != 0)
         memset(memory, 0, size);
     room = mmap(NULL, size + HUGE_BYTES, PROT_NONE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
     if (room == MAP_FAILED)
         return;
     landing->room = room;
-    /* An old size of 0 maps the same memory once more. */
+    /* An old size of 0 creates a second mapping of the same memory. */
     aligned = mremap(memory, 0, size, MREMAP_MAYMOVE | MREMAP_FIXED,
                      room + (-(uintptr_t)room & (HUGE_BYTES - 1)));
     if (aligned != MAP_FAILED)
@@ -51,18 +51,18 @@ void nc_pages_landing_expect(struct landing *landing, uint32_t page)
     uint64_t huge = page / HUGE_PAGES;
     uint8_t *place;
 
-    /* The first round goes upwards; the others find their pages there. */
+    /* The first pass ascends; later passes find their pages present. */
     if (huge < landing->huge || huge >= landing->size / HUGE_BYTES ||
-        landing->refusals == MOST_REFUSALS)
+        landing->refusals == MAX_COLLAPSE_FAILURES)
         return;
     if (huge > landing->huge) {
         landing->huge = huge;
         landing->seen = 0;
     }
-    if (++landing->seen != IN_USE)
+    if (++landing->seen != COLLAPSE_MIN_PAGES)
         return;
     place = landing->memory + huge * HUGE_BYTES;
-    /* The kernel makes none of nothing but holes. */
+    /* The kernel does not collapse a range that has only holes. */
     (void)*(volatile uint8_t *)place;
     landing->refusals = madvise(place, HUGE_BYTES, MADV_COLLAPSE) == 0 ? 0 : landing->refusals + 1;
 }

@@ -1,5 +1,5 @@
-/* https://github.com/NetworkBlockDevice/nbd/blob/master/doc/proto.md: fixed newstyle, simple
- * replies, and no more of it than reading takes. */
+/* Minimal read-only NBD client: fixed newstyle, simple replies.
+ * https://github.com/NetworkBlockDevice/nbd/blob/master/doc/proto.md */
 #include "nc_pages_images.h"
 
 #include <stdio.h>
@@ -17,60 +17,60 @@ int nc_pages_nbd_data(int socket, uint8_t *ret_data, size_t size, struct nc_err 
     bool end = false;
     int code = nc_pages_read_all(socket, ret_data, size, &end, err);
 
-    return end ? nc_err_set(err, NC_ERR_CLOSED, 0, "the image's server went away") : code;
+    return end ? nc_err_set(err, NC_ERR_CLOSED, 0, "the image's NBD server disconnected") : code;
 }
 
 int nc_pages_nbd_open(int socket, int number, uint64_t *ret_size, struct nc_err *err)
 {
-    uint8_t said[18];
-    uint8_t asked[4 + 16 + NBD_NAME_BYTES];
+    uint8_t reply[18];
+    uint8_t request[4 + 16 + NBD_NAME_BYTES];
     char name[NBD_NAME_BYTES];
     size_t length = (size_t)snprintf(name, sizeof name, "image/%d", number);
     uint32_t flags;
-    int code = nc_pages_nbd_data(socket, said, sizeof said, err);
+    int code = nc_pages_nbd_data(socket, reply, sizeof reply, err);
 
     if (code != NC_ERR_OK)
         return code;
-    flags = (uint32_t)said[16] << 8 | said[17];
-    if (load64(said) != SERVER_MAGIC || load64(said + 8) != OPTION_MAGIC ||
+    flags = (uint32_t)reply[16] << 8 | reply[17];
+    if (load64(reply) != SERVER_MAGIC || load64(reply + 8) != OPTION_MAGIC ||
         (flags & (FIXED_NEWSTYLE | NO_ZEROES)) != (FIXED_NEWSTYLE | NO_ZEROES))
-        return nc_err_set(err, NC_ERR_PROTOCOL, 0, "the image's server speaks no NBD of today");
-    store32(asked, FIXED_NEWSTYLE | NO_ZEROES);
-    store64(asked + 4, OPTION_MAGIC);
-    store32(asked + 12, EXPORT_NAME);
-    store32(asked + 16, (uint32_t)length);
-    memcpy(asked + 20, name, length);
-    code = nc_pages_write(socket, asked, 20 + length, err);
-    /* The size, and two bytes of flags. A server without this export ends here. */
+        return nc_err_set(err, NC_ERR_PROTOCOL, 0, "the image server lacks fixed newstyle NBD");
+    store32(request, FIXED_NEWSTYLE | NO_ZEROES);
+    store64(request + 4, OPTION_MAGIC);
+    store32(request + 12, EXPORT_NAME);
+    store32(request + 16, (uint32_t)length);
+    memcpy(request + 20, name, length);
+    code = nc_pages_write(socket, request, 20 + length, err);
+    /* Size and two flag bytes. A server without this export disconnects here. */
     if (code == NC_ERR_OK)
-        code = nc_pages_nbd_data(socket, said, 10, err);
-    *ret_size = load64(said);
+        code = nc_pages_nbd_data(socket, reply, 10, err);
+    *ret_size = load64(reply);
     return code;
 }
 
 int nc_pages_nbd_ask(int socket, uint64_t handle, uint64_t offset, size_t size, struct nc_err *err)
 {
-    uint8_t asked[28] = {0}; /* to read is 0 */
+    uint8_t request[28] = {0}; /* NBD_CMD_READ is 0 */
 
-    store32(asked, REQUEST_MAGIC);
-    store64(asked + 8, handle);
-    store64(asked + 16, offset);
-    store32(asked + 24, (uint32_t)size);
-    return nc_pages_write(socket, asked, sizeof asked, err);
+    store32(request, REQUEST_MAGIC);
+    store64(request + 8, handle);
+    store64(request + 16, offset);
+    store32(request + 24, (uint32_t)size);
+    return nc_pages_write(socket, request, sizeof request, err);
 }
 
 int nc_pages_nbd_answer(int socket, uint64_t *ret_handle, struct nc_err *err)
 {
-    uint8_t said[16];
-    int code = nc_pages_nbd_data(socket, said, sizeof said, err);
+    uint8_t reply[16];
+    int code = nc_pages_nbd_data(socket, reply, sizeof reply, err);
 
     if (code != NC_ERR_OK)
         return code;
-    *ret_handle = load64(said + 8);
-    if (load32(said) != REPLY_MAGIC)
-        return nc_err_set(err, NC_ERR_PROTOCOL, 0, "the image's server gives no answer");
-    /* Its numbers are those of Linux. */
-    if (load32(said + 4) != 0)
-        return nc_err_set(err, NC_ERR_SYSTEM, (int)load32(said + 4), "it cannot be read");
+    *ret_handle = load64(reply + 8);
+    if (load32(reply) != REPLY_MAGIC)
+        return nc_err_set(err, NC_ERR_PROTOCOL, 0, "invalid reply from the image's NBD server");
+    /* NBD error numbers match Linux errno values. */
+    if (load32(reply + 4) != 0)
+        return nc_err_set(err, NC_ERR_SYSTEM, (int)load32(reply + 4), "cannot read the image");
     return NC_ERR_OK;
 }

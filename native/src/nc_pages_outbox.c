@@ -1,5 +1,4 @@
-/* Compresses batches of instructions with the codec that suits the link, and writes them in order.
- */
+/* Compresses batches with the codec that suits the link, and writes them in order. */
 #include "nc_pages_coder.h"
 
 #include <linux/sockios.h>
@@ -7,21 +6,21 @@
 #include <sys/ioctl.h>
 #include <unistd.h>
 
-/* Of CODEC_LOOK batches. Coders that end together queue behind each other on any wire. */
-#define FEW_QUEUED 5
-/* Bytes of a codec to those of the next more thorough one. */
-#define GROWTH 1.2
-/* The least speed-up that is worth more bytes. */
-#define GAIN 1.25
-#define DOUBT 1.02
-/* Bytes a second. Below, codecs quicker than the first cost a fifth more bytes and win no time. */
-#define FAST_WIRE 190e6
-/* Bytes a second for each coder. */
-#define SLOW_WIRE 25e6
-/* Sent at once where there is a limit. */
-#define PIECE ((size_t)1 << 16)
+/* Out of CODEC_SAMPLE_BATCHES. Coders that finish together queue up even on an idle link. */
+#define MAX_IDLE_QUEUED 5
+/* Output size of a codec relative to the next stronger one. */
+#define SIZE_FACTOR 1.2
+/* The smallest speed-up that justifies sending more bytes. */
+#define MIN_SPEEDUP 1.25
+#define DRIFT_FACTOR 1.02
+/* On slower links, codecs faster than the initial one add a fifth more bytes and save no time. */
+#define FAST_BYTES_PER_SECOND 190e6
+/* Per coder thread. */
+#define SLOW_BYTES_PER_SECOND 25e6
+/* Write size under a rate limit. */
+#define PACED_WRITE_BYTES ((size_t)1 << 16)
 
-/* From quick to thorough. */
+/* From fastest to strongest. */
 static const struct rung {
     int codec;
     int level;
@@ -32,61 +31,61 @@ static const struct rung {
 #define FIRST_RUNG 3
 #define RUNGS (sizeof ladder / sizeof *ladder)
 
-int nc_pages_codec_step(struct wire_rates *wire, const struct codec_look *look)
+int nc_pages_codec_step(struct wire_rates *wire, const struct codec_look *sample)
 {
-    bool full = look->queued >= CODEC_LOOK - 1;
+    bool full = sample->queued >= CODEC_LOOK - 1;
 
-    wire->recent = wire->recent > 0 ? (wire->recent + look->rate) / 2 : look->rate;
-    if (look->rate > wire->peak)
-        wire->peak = look->rate;
+    wire->recent = wire->recent > 0 ? (wire->recent + sample->rate) / 2 : sample->rate;
+    if (sample->rate > wire->peak)
+        wire->peak = sample->rate;
     if (full) {
-        wire->most = wire->most > 0 ? (wire->most + look->rate) / 2 : look->rate;
-        wire->before *= DOUBT;
-        /* The next codec takes half as long again, and was perhaps left for being slower. */
-        if (look->coding >= look->coders * 0.6 || (wire->before > 0 && wire->most > wire->before))
+        wire->most = wire->most > 0 ? (wire->most + sample->rate) / 2 : sample->rate;
+        wire->before *= DRIFT_FACTOR;
+        /* The next codec takes 1.5 times as long, and may already have proved slower. */
+        if (sample->coding >= sample->coders * 0.6 || (wire->before > 0 && wire->most > wire->before))
             return 0;
         wire->before = 0;
         return 1;
     }
-    /* A wire that is never full may have become faster. */
-    wire->most *= DOUBT;
+    /* A link that is not saturated may have become faster. */
+    wire->most *= DRIFT_FACTOR;
     if (wire->most > 0 && wire->recent > wire->most)
         wire->most = wire->recent;
-    /* Where coders have little to do it is QEMU that the wire waits for. */
-    if (look->queued > FEW_QUEUED || look->coding <= 0.5)
+    /* If the coders are mostly idle, QEMU is the bottleneck. */
+    if (sample->queued > MAX_IDLE_QUEUED || sample->coding <= 0.5)
         return 0;
-    /* A quicker codec is of use only where the wire has room for its bytes. */
-    if (wire->most > 0 && wire->recent * look->growth * GAIN >= wire->most)
+    /* A faster codec helps only if the link has capacity for its larger output. */
+    if (wire->most > 0 && wire->recent * sample->growth * MIN_SPEEDUP >= wire->most)
         return 0;
-    wire->before = wire->recent *= look->growth;
+    wire->before = wire->recent *= sample->growth;
     return -1;
 }
 
 static void choose_codec(struct outbox *box)
 {
-    struct codec_look look = {.queued = box->queued, .coders = box->size - SPARE_BATCHES};
+    struct codec_look sample = {.queued = box->queued, .coders = box->size - SPARE_BATCHES};
     uint64_t now;
-    double passed_ns;
+    double elapsed_ns;
     int step;
 
     if (box->sent - box->looked < CODEC_LOOK)
         return;
     now = now_ns();
-    passed_ns = (double)(now - box->looked_ns + 1);
-    look.coding = (double)box->coding_ns / passed_ns;
-    look.rate = (double)box->coded_bytes * 1e9 / passed_ns;
-    look.growth = box->rung == 1 ? (double)box->plain_bytes / (double)box->coded_bytes : GROWTH;
-    /* Small batches are what QEMU had no more for: they tell nothing of the wire. */
+    elapsed_ns = (double)(now - box->looked_ns + 1);
+    sample.coding = (double)box->coding_ns / elapsed_ns;
+    sample.rate = (double)box->coded_bytes * 1e9 / elapsed_ns;
+    sample.growth = box->rung == 1 ? (double)box->plain_bytes / (double)box->coded_bytes : SIZE_FACTOR;
+    /* Small batches mean that QEMU ran out of data: they do not measure the link. */
     step = box->plain_bytes < CODEC_LOOK * BATCH_BYTES / 2 ? 0
-                                                           : nc_pages_codec_step(&box->wire, &look);
-    /* Beyond the first a few percent of the bytes cost twice the time: for slow wires only. */
-    if (step > 0 && box->rung >= FIRST_RUNG && box->wire.peak > SLOW_WIRE * look.coders)
+                                                           : nc_pages_codec_step(&box->wire, &sample);
+    /* Stronger codecs double the time to save a few per cent: for slow links only. */
+    if (step > 0 && box->rung >= FIRST_RUNG && box->wire.peak > SLOW_BYTES_PER_SECOND * sample.coders)
         step = 0;
     if (step > 0 && box->rung + 1 < RUNGS)
         box->rung++;
     else if (step < 0 && box->rung > 0)
         box->rung--;
-    if (box->rung < FIRST_RUNG && box->wire.most > 0 && box->wire.peak < FAST_WIRE)
+    if (box->rung < FIRST_RUNG && box->wire.most > 0 && box->wire.peak < FAST_BYTES_PER_SECOND)
         box->rung = FIRST_RUNG;
     box->hurried = box->rung == 0 && step == 0;
     box->looked = box->sent;
@@ -95,19 +94,19 @@ static void choose_codec(struct outbox *box)
     box->coding_ns = box->plain_bytes = box->coded_bytes = 0;
 }
 
-/* Whether some of the batch before is still there. How long a write takes would not tell: on a
- * fast link that is copying, and waiting for a processor. */
-static bool wire_is_busy(const struct outbox *box)
+/* Return whether the previous batch is still being sent. Write duration would mislead: on a fast
+ * link it measures copying and CPU waits. */
+static bool is_link_busy(const struct outbox *box)
 {
     int waiting = 0;
 
     return box->free_ns > now_ns() || (ioctl(box->to, SIOCOUTQ, &waiting) == 0 && waiting > 0);
 }
 
-static int write_slowly(struct outbox *box, const uint8_t *data, size_t size, struct nc_err *err)
+static int write_rate_limited(struct outbox *box, const uint8_t *data, size_t size, struct nc_err *err)
 {
-    /* No sleep is long: only a write notices that the move was cancelled. */
-    size_t most = box->limit / 10 < PIECE ? box->limit / 10 + 1 : PIECE;
+    /* Keep sleeps short: only a write detects that the migration was cancelled. */
+    size_t most = box->limit / 10 < PACED_WRITE_BYTES ? box->limit / 10 + 1 : PACED_WRITE_BYTES;
     int code = NC_ERR_OK;
 
     if (box->limit == 0)
@@ -143,11 +142,11 @@ static int write_batch(struct outbox *box, int codec, const struct batch *batch,
     store32(header + 8, (uint32_t)size);
     COUNT(box->counts->wire_bytes, BATCH_HEADER + size);
     COUNT(box->counts->resent_wire_bytes, (BATCH_HEADER + size) * batch->resent / batch->filled);
-    code = write_slowly(box, header, sizeof header, err);
-    return code == NC_ERR_OK ? write_slowly(box, coded, size, err) : code;
+    code = write_rate_limited(box, header, sizeof header, err);
+    return code == NC_ERR_OK ? write_rate_limited(box, coded, size, err) : code;
 }
 
-/* Without the lock, which the caller holds. */
+/* Compress a batch and write it in order. Called with the lock, which it releases meanwhile. */
 static void send_batch(struct outbox *box, struct nc_codec *codecs, uint8_t *buffer,
                        uint64_t number)
 {
@@ -164,7 +163,7 @@ static void send_batch(struct outbox *box, struct nc_codec *codecs, uint8_t *buf
     if (codec != NC_CODEC_RAW &&
         nc_codec_encode(codecs, codec, rung->level, batch->plain, batch->filled, buffer,
                         batch->filled, &size, NULL) != NC_ERR_OK)
-        size = 0; /* a library that is not there */
+        size = 0; /* library missing: send uncompressed */
     if (size == 0) {
         codec = NC_CODEC_RAW;
         coded = batch->plain;
@@ -176,7 +175,7 @@ static void send_batch(struct outbox *box, struct nc_codec *codecs, uint8_t *buf
     while (box->sent != number)
         (void)pthread_cond_wait(&box->changed, &box->lock);
     if (box->code == NC_ERR_OK) {
-        box->queued += wire_is_busy(box);
+        box->queued += is_link_busy(box);
         (void)pthread_mutex_unlock(&box->lock);
         code = write_batch(box, codec, batch, coded, size, &err);
         (void)pthread_mutex_lock(&box->lock);
@@ -193,23 +192,23 @@ static void send_batch(struct outbox *box, struct nc_codec *codecs, uint8_t *buf
     (void)pthread_cond_broadcast(&box->changed);
 }
 
-static void *code_batches(void *argument)
+static void *run_coder_thread(void *argument)
 {
     struct outbox *box = argument;
     struct nc_codec *codecs = NULL;
     uint8_t *buffer = malloc(BATCH_BYTES);
-    bool able = nc_codec_open(&codecs, NULL) == NC_ERR_OK && buffer != NULL;
+    bool ready = nc_codec_open(&codecs, NULL) == NC_ERR_OK && buffer != NULL;
 
     (void)pthread_mutex_lock(&box->lock);
-    while (able) {
+    while (ready) {
         while (box->taken == box->made && !box->closing)
             (void)pthread_cond_wait(&box->changed, &box->lock);
         if (box->taken == box->made)
             break;
         send_batch(box, codecs, buffer, box->taken++);
     }
-    if (!able && box->code == NC_ERR_OK)
-        box->code = nc_err_set(&box->err, NC_ERR_MEMORY, 0, "no room for a codec");
+    if (!ready && box->code == NC_ERR_OK)
+        box->code = nc_err_set(&box->err, NC_ERR_MEMORY, 0, "out of memory for a codec");
     (void)pthread_cond_broadcast(&box->changed);
     (void)pthread_mutex_unlock(&box->lock);
     nc_codec_close(codecs);
@@ -220,9 +219,9 @@ static void *code_batches(void *argument)
 int nc_pages_outbox_open(struct outbox *box, int to, uint64_t limit, struct nc_pages_counts *counts,
                          struct nc_err *err)
 {
-    /* One codes while another writes; the guest wants processors, too. */
-    long processors = sysconf(_SC_NPROCESSORS_ONLN);
-    unsigned int coders = processors < 4 ? 2 : (unsigned int)processors / 2;
+    /* At least two, so that one compresses while another writes; leave CPUs for the guest. */
+    long cpus = sysconf(_SC_NPROCESSORS_ONLN);
+    unsigned int coders = cpus < 4 ? 2 : (unsigned int)cpus / 2;
 
     if (coders > MOST_CODERS)
         coders = MOST_CODERS;
@@ -232,18 +231,18 @@ int nc_pages_outbox_open(struct outbox *box, int to, uint64_t limit, struct nc_p
     (void)pthread_cond_init(&box->changed, NULL);
     box->batches = calloc(coders + SPARE_BATCHES, sizeof *box->batches);
     if (box->batches == NULL)
-        return nc_err_set(err, NC_ERR_MEMORY, 0, "no room for batches of pages");
+        return nc_err_set(err, NC_ERR_MEMORY, 0, "out of memory for page batches");
     box->size = coders + SPARE_BATCHES;
     for (unsigned int i = 0; i < box->size; i++) {
         box->batches[i].plain = malloc(BATCH_BYTES);
         if (box->batches[i].plain == NULL)
-            return nc_err_set(err, NC_ERR_MEMORY, 0, "no room for batches of pages");
+            return nc_err_set(err, NC_ERR_MEMORY, 0, "out of memory for page batches");
     }
     while (box->started < coders &&
-           pthread_create(&box->coders[box->started], NULL, code_batches, box) == 0)
+           pthread_create(&box->coders[box->started], NULL, run_coder_thread, box) == 0)
         box->started++;
     return box->started > 0 ? NC_ERR_OK
-                            : nc_err_set(err, NC_ERR_MEMORY, 0, "no thread for the wire");
+                            : nc_err_set(err, NC_ERR_MEMORY, 0, "cannot start a page compression thread");
 }
 
 int nc_pages_outbox_close(struct outbox *box, struct nc_err *err)

@@ -1,4 +1,4 @@
-/* What both ends of nc_pages.h share. */
+/* Definitions shared by the sender and receiver of nc_pages.h. */
 #ifndef NC_PAGES_PRIVATE_H
 #define NC_PAGES_PRIVATE_H
 
@@ -12,12 +12,12 @@
 
 #define BLOCK_NAME "pc.ram"
 #define BATCH_HEADER 12
-/* Instructions of one batch: large enough for a codec to find something. */
+/* Instruction bytes per batch: large enough to compress well. */
 #define BATCH_BYTES ((size_t)1 << 20)
 
 enum instruction { FOR_QEMU, SIZE, ZERO, WHOLE, CHANGED, AGAIN, KEY, FOUND };
 
-/* Of one instruction FOUND: enough for the receiver to read each part of an image once. */
+/* Pages per FOUND instruction: enough for the receiver to read each image cluster only once. */
 #define FOUND_MOST 1024
 /* Page, block, tag. */
 #define FOUND_BYTES 16
@@ -30,7 +30,7 @@ enum instruction { FOR_QEMU, SIZE, ZERO, WHOLE, CHANGED, AGAIN, KEY, FOUND };
 #define QEMU_END 0x10u
 #define QEMU_SAME_BLOCK 0x20u
 
-/* Counts are read by other threads. */
+/* Add atomically: other threads read the counters. */
 #define COUNT(counter, more)                                                                       \
     ((void)__atomic_fetch_add(&(counter), (uint64_t)(more), __ATOMIC_RELAXED))
 
@@ -71,27 +71,26 @@ static inline uint64_t now_ns(void)
 }
 
 struct landing {
-    uint8_t *memory; /* to write to */
+    uint8_t *memory; /* the mapping to write to */
     uint64_t size;
-    uint8_t *room; /* of addresses, in which that lies */
-    uint64_t huge; /* the last huge page that was written to */
-    uint64_t seen; /* pages of it */
+    uint8_t *room; /* reserved address range that contains it */
+    uint64_t huge; /* index of the last huge page written */
+    uint64_t seen; /* pages written in it */
     unsigned int refusals;
 };
 
-/* The guest's `memory` is zeros afterwards. */
+/* Zero the guest's `memory` and map it with huge page alignment. */
 void nc_pages_landing_open(struct landing *landing, uint8_t *memory, uint64_t size);
 void nc_pages_landing_close(struct landing *landing);
-/* This page is about to be written. Takes any number. */
+/* Prepare for a write to `page`, collapsing to a huge page if useful. Accepts any number. */
 void nc_pages_landing_expect(struct landing *landing, uint32_t page);
 
-/* All of `size` bytes, whether the socket blocks or not. CLOSED: nobody reads any more. */
+/* Write all `size` bytes to a blocking or non-blocking socket. CLOSED: the peer disconnected. */
 int nc_pages_write(int socket, const uint8_t *data, size_t size, struct nc_err *err);
-/* At least one byte, or none at the end. -1: nothing came for `patience` milliseconds, which may be
- * -1, for ever. */
+/* Read at least one byte, or none at EOF. Returns -1 after `timeout_ms` (-1: no timeout). */
 int nc_pages_read(int socket, uint8_t *ret_data, size_t size, int patience, size_t *ret_size,
                   struct nc_err *err);
-/* Exactly `size` bytes; *ret_end: there were none, and will be none. CLOSED: it ended within. */
+/* Read exactly `size` bytes. *ret_end: EOF before the first byte. CLOSED: EOF after it. */
 int nc_pages_read_all(int socket, uint8_t *ret_data, size_t size, bool *ret_end,
                       struct nc_err *err);
 

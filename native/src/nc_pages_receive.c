@@ -1,4 +1,4 @@
-/* Decodes batches of instructions into the memory of the waiting guest. */
+/* Decodes batches of instructions into the destination guest's RAM. */
 #include "nc_pages_images.h"
 
 #include <stdlib.h>
@@ -10,7 +10,7 @@ struct receiver {
     int from;
     int to;
     struct landing landing;
-    uint64_t pages; /* 0 until the sender has said how many there are */
+    uint64_t pages; /* 0 until the SIZE instruction arrives */
     struct nc_pages_counts *counts;
     struct nc_err *err;
     uint8_t *coded;
@@ -20,13 +20,13 @@ struct receiver {
     struct image_source *sources[NC_PAGES_IMAGES];
 };
 
-static int refuse(struct receiver *r, const char *why)
+static int protocol_error(struct receiver *r, const char *why)
 {
     return nc_err_set(r->err, NC_ERR_PROTOCOL, 0, "%s", why);
 }
 
-/* QEMU learns of a page that it has, by the record that it would have got. */
-static int tell_again(struct receiver *r, uint32_t page)
+/* Send QEMU the migration record of a page that is already in its RAM. */
+static int replay_page_record(struct receiver *r, uint32_t page)
 {
     uint8_t head[9 + sizeof BLOCK_NAME - 1];
     int code;
@@ -41,8 +41,8 @@ static int tell_again(struct receiver *r, uint32_t page)
                           r->err);
 }
 
-/* An instruction about a page, of which `left` bytes follow; *ret_used of them are its own. */
-static int change_page(struct receiver *r, uint8_t kind, const uint8_t *data, size_t left,
+/* Apply a page instruction, consuming *ret_used of the `left` remaining bytes. */
+static int apply_page_op(struct receiver *r, uint8_t kind, const uint8_t *data, size_t left,
                        size_t *ret_used)
 {
     uint32_t page;
@@ -50,7 +50,7 @@ static int change_page(struct receiver *r, uint8_t kind, const uint8_t *data, si
     size_t size;
 
     if (left < 4 || load32(data) >= r->pages)
-        return refuse(r, "a page lies behind the memory's end");
+        return protocol_error(r, "page is beyond the end of guest RAM");
     page = load32(data);
     place = r->landing.memory + (uint64_t)page * NC_PAGES_PAGE;
     data += 4;
@@ -79,15 +79,15 @@ static int change_page(struct receiver *r, uint8_t kind, const uint8_t *data, si
         COUNT(r->counts->changed_pages, 1);
         return nc_delta_decode(data + 2, size, place, place, NC_PAGES_PAGE, r->err);
     case AGAIN:
-        return tell_again(r, page);
+        return replay_page_record(r, page);
     default:
-        return refuse(r, "there is no such instruction");
+        return protocol_error(r, "unknown page instruction");
     }
-    return refuse(r, "an instruction has no end");
+    return protocol_error(r, "truncated page instruction");
 }
 
-/* An instruction about an image, of which `left` bytes follow. */
-static int use_image(struct receiver *r, uint8_t kind, const uint8_t *data, size_t left,
+/* Apply a KEY or FOUND instruction, consuming *ret_used of the `left` remaining bytes. */
+static int apply_image_op(struct receiver *r, uint8_t kind, const uint8_t *data, size_t left,
                      size_t *ret_used)
 {
     struct image_source *source;
@@ -95,18 +95,18 @@ static int use_image(struct receiver *r, uint8_t kind, const uint8_t *data, size
     int code;
 
     if (left < 3 || *data >= r->images->count)
-        return refuse(r, "there is no such image here");
+        return protocol_error(r, "page instruction names an unknown image");
     source = r->sources[*data];
     if (kind == KEY) {
         *ret_used = 1 + NC_CRYPTO_KEY_BYTES;
         if (left < *ret_used)
-            return refuse(r, "an instruction has no end");
+            return protocol_error(r, "truncated page instruction");
         return nc_pages_source_key(source, data + 1, r->err);
     }
     count = (size_t)data[1] << 8 | data[2];
     *ret_used = 3 + count * FOUND_BYTES;
     if (count > FOUND_MOST || left < *ret_used)
-        return refuse(r, "an instruction has no end");
+        return protocol_error(r, "truncated page instruction");
     for (size_t i = 0; i < count; i++)
         nc_pages_landing_expect(&r->landing, load32(data + 3 + i * FOUND_BYTES));
     code = nc_pages_source_copy(source, data + 3, count, r->landing.memory, r->pages, r->err);
@@ -116,7 +116,7 @@ static int use_image(struct receiver *r, uint8_t kind, const uint8_t *data, size
     return code;
 }
 
-static int obey(struct receiver *r, const uint8_t *data, size_t left)
+static int apply_batch(struct receiver *r, const uint8_t *data, size_t left)
 {
     while (left > 0) {
         uint8_t kind = *data++;
@@ -126,20 +126,20 @@ static int obey(struct receiver *r, const uint8_t *data, size_t left)
         left--;
         if (kind == FOR_QEMU) {
             if (left < 4 || left - 4 < load32(data))
-                return refuse(r, "an instruction has no end");
+                return protocol_error(r, "truncated page instruction");
             used = 4 + load32(data);
             COUNT(r->counts->passed_bytes, used - 4);
             code = nc_pages_write(r->to, data + 4, used - 4, r->err);
         } else if (kind == SIZE) {
             if (left < 8 || load64(data) != r->landing.size)
-                return refuse(r, "the guest here has another size of memory");
+                return protocol_error(r, "the destination VM has a different RAM size");
             used = 8;
             r->pages = r->landing.size / NC_PAGES_PAGE;
             code = NC_ERR_OK;
         } else if (kind == KEY || kind == FOUND) {
-            code = use_image(r, kind, data, left, &used);
+            code = apply_image_op(r, kind, data, left, &used);
         } else {
-            code = change_page(r, kind, data, left, &used);
+            code = apply_page_op(r, kind, data, left, &used);
         }
         if (code != NC_ERR_OK)
             return code;
@@ -164,10 +164,10 @@ static int read_batch(struct receiver *r, bool *ret_end)
     size = load32(header + 8);
     if (plain == 0 || plain > BATCH_BYTES || size == 0 || size > plain ||
         (codec == NC_CODEC_RAW && size != plain))
-        return refuse(r, "a batch has a size that none has");
+        return protocol_error(r, "invalid page batch size");
     code = nc_pages_read_all(r->from, r->coded, size, ret_end, r->err);
     if (code != NC_ERR_OK || *ret_end)
-        return *ret_end ? nc_err_set(r->err, NC_ERR_CLOSED, 0, "it ended within a batch") : code;
+        return *ret_end ? nc_err_set(r->err, NC_ERR_CLOSED, 0, "connection closed mid-batch") : code;
     COUNT(r->counts->wire_bytes, BATCH_HEADER + size);
     if (codec != NC_CODEC_RAW) {
         code = nc_codec_decode(r->codec, codec, r->coded, size, r->batch, plain, r->err);
@@ -175,7 +175,7 @@ static int read_batch(struct receiver *r, bool *ret_end)
             return code;
         batch = r->batch;
     }
-    return obey(r, batch, plain);
+    return apply_batch(r, batch, plain);
 }
 
 int nc_pages_receive(int from, int to, uint8_t *memory, uint64_t size,
@@ -189,7 +189,7 @@ int nc_pages_receive(int from, int to, uint8_t *memory, uint64_t size,
     r.coded = malloc(BATCH_BYTES);
     r.batch = malloc(BATCH_BYTES);
     if (r.coded == NULL || r.batch == NULL)
-        code = nc_err_set(err, NC_ERR_MEMORY, 0, "no room for a batch of pages");
+        code = nc_err_set(err, NC_ERR_MEMORY, 0, "out of memory for a page batch");
     else
         code = nc_codec_open(&r.codec, err);
     for (int i = 0; code == NC_ERR_OK && i < images->count; i++)

@@ -1,4 +1,4 @@
-/* Parses QEMU's migration stream and gives its pages to nc_pages_coder.c. The link encrypts the
+/* Parses QEMU's migration stream and passes its pages to nc_pages_coder.c. The link encrypts the
  * result later, in nc_amst_encryption.c. */
 #include "nc_pages_coder.h"
 
@@ -6,13 +6,13 @@
 
 #define MAGIC 0x5145564du /* "QEVM" */
 #define VERSION 3u
-/* Holds any record whole. */
+/* Large enough for any record. */
 #define INPUT_BYTES ((size_t)1 << 18)
-/* Milliseconds without a word from QEMU after which a batch goes as it is. It speaks in small
- * pieces, and each alone would be coded badly. */
-#define PAUSE 2
+/* Flush a partial batch after QEMU is idle this long. QEMU writes small pieces, which would
+ * compress badly one by one. */
+#define FLUSH_IDLE_MS 2
 
-/* Records of QEMU's stream outside of the memory. */
+/* Section types of QEMU's migration stream. */
 enum section { START = 1, PART = 2, END = 3, CONFIGURATION = 7, COMMAND = 8, FOOTER = 0x7e };
 
 struct sender {
@@ -24,18 +24,18 @@ struct sender {
     size_t end;
     bool ended;
     struct coder coder;
-    int64_t memory_id; /* of the section that holds the memory; -1: none yet */
-    char block[256];   /* that pages are of now */
-    bool ours;         /* whether that is the shared one */
-    bool left_out;     /* whether its last page was, so that QEMU does not know of the block */
+    int64_t memory_id; /* id of the RAM section; -1: not seen yet */
+    char block[256];   /* name of the current RAM block */
+    bool shared;         /* whether that block is the shared guest RAM */
+    bool withheld;     /* its last page was not forwarded, so QEMU has not seen the block name */
     uint32_t last;
 };
 
-/* --- In -------------------------------------------------------------------------------------- */
+/* --- Input ----------------------------------------------------------------------------------- */
 
-/* The next `size` bytes of the stream, at most INPUT_BYTES, until the next call; NULL at its end,
- * or where a socket is gone. What is left then is in the input. */
-static const uint8_t *take(struct sender *s, size_t size)
+/* Return the next `size` (at most INPUT_BYTES) stream bytes, valid until the next call. NULL at EOF
+ * or on a socket error; leftover bytes then stay in the input buffer. */
+static const uint8_t *consume_input(struct sender *s, size_t size)
 {
     while (s->end - s->at < size) {
         size_t got = 0;
@@ -48,9 +48,9 @@ static const uint8_t *take(struct sender *s, size_t size)
             s->end -= s->at;
             s->at = 0;
         }
-        code = nc_pages_read(s->from, s->input + s->end, INPUT_BYTES - s->end, PAUSE, &got, s->err);
+        code = nc_pages_read(s->from, s->input + s->end, INPUT_BYTES - s->end, FLUSH_IDLE_MS, &got, s->err);
         if (code < 0) {
-            /* QEMU has nothing more to say, and may wait for an answer. */
+            /* QEMU is idle and may be waiting for a response. */
             if (nc_pages_flush(&s->coder) != NC_ERR_OK)
                 return NULL;
             code =
@@ -66,16 +66,16 @@ static const uint8_t *take(struct sender *s, size_t size)
     return s->input + s->at - size;
 }
 
-/* The same, passed on to the waiting QEMU. */
-static const uint8_t *taken(struct sender *s, size_t size)
+/* Consume `size` stream bytes and forward them to the destination QEMU. */
+static const uint8_t *forward_input(struct sender *s, size_t size)
 {
-    const uint8_t *data = take(s, size);
+    const uint8_t *data = consume_input(s, size);
 
     return data != NULL && nc_pages_pass(&s->coder, data, size) == NC_ERR_OK ? data : NULL;
 }
 
-/* Everything that is left. */
-static int pass_rest(struct sender *s)
+/* Forward the rest of the stream without parsing it. */
+static int forward_rest(struct sender *s)
 {
     for (;;) {
         const uint8_t *data = s->input + s->at;
@@ -86,7 +86,7 @@ static int pass_rest(struct sender *s)
         s->at = s->end;
         if (s->ended)
             return nc_pages_flush(&s->coder);
-        if (take(s, 1) == NULL) {
+        if (consume_input(s, 1) == NULL) {
             if (s->ended && s->at == s->end)
                 return nc_pages_flush(&s->coder);
             return NC_ERR_CLOSED;
@@ -97,11 +97,11 @@ static int pass_rest(struct sender *s)
 
 /* --- Memory ---------------------------------------------------------------------------------- */
 
-/* Names and sizes of all blocks, which end when they add up. */
-static int read_sizes(struct sender *s, uint64_t total)
+/* Read the names and sizes of the RAM blocks until they add up to `total`. */
+static int read_ram_block_sizes(struct sender *s, uint64_t total)
 {
     while (total > 0) {
-        const uint8_t *data = taken(s, 1);
+        const uint8_t *data = forward_input(s, 1);
         char name[256] = "";
         uint64_t size;
         size_t length;
@@ -109,13 +109,13 @@ static int read_sizes(struct sender *s, uint64_t total)
         if (data == NULL)
             return NC_ERR_CLOSED;
         length = *data;
-        data = taken(s, length + 8);
+        data = forward_input(s, length + 8);
         if (data == NULL)
             return NC_ERR_CLOSED;
         memcpy(name, data, length);
         size = load64(data + length);
         if (size > total)
-            return nc_err_set(s->err, NC_ERR_PROTOCOL, 0, "the blocks of memory do not add up");
+            return nc_err_set(s->err, NC_ERR_PROTOCOL, 0, "RAM block sizes exceed the total RAM size");
         total -= size;
         if (strcmp(name, BLOCK_NAME) == 0) {
             int code = nc_pages_begin(&s->coder, size);
@@ -127,9 +127,9 @@ static int read_sizes(struct sender *s, uint64_t total)
     return NC_ERR_OK;
 }
 
-/* A page of a block that is not shared: the waiting QEMU gets it, with the block's name, since it
- * has not seen all that came before. */
-static int pass_page(struct sender *s, uint64_t word, const uint8_t *content, size_t size)
+/* Forward a page of a non-shared RAM block. Always name the block: the destination QEMU has not
+ * seen all earlier records. */
+static int forward_page(struct sender *s, uint64_t word, const uint8_t *content, size_t size)
 {
     uint8_t head[9];
     int code;
@@ -151,25 +151,25 @@ static int read_page(struct sender *s, uint64_t word)
     if (!(word & QEMU_SAME_BLOCK)) {
         size_t length;
 
-        data = take(s, 1);
+        data = consume_input(s, 1);
         if (data == NULL)
             return NC_ERR_CLOSED;
         length = *data;
-        data = take(s, length);
+        data = consume_input(s, length);
         if (data == NULL)
             return NC_ERR_CLOSED;
         memcpy(s->block, data, length);
         s->block[length] = '\0';
-        s->ours = s->coder.held != NULL && strcmp(s->block, BLOCK_NAME) == 0;
+        s->shared = s->coder.held != NULL && strcmp(s->block, BLOCK_NAME) == 0;
     }
-    data = take(s, zero ? 1 : NC_PAGES_PAGE);
+    data = consume_input(s, zero ? 1 : NC_PAGES_PAGE);
     if (data == NULL)
         return NC_ERR_CLOSED;
-    s->left_out = s->ours;
-    if (!s->ours)
-        return pass_page(s, word, data, zero ? 1 : NC_PAGES_PAGE);
+    s->withheld = s->shared;
+    if (!s->shared)
+        return forward_page(s, word, data, zero ? 1 : NC_PAGES_PAGE);
     if (page >= s->coder.pages)
-        return nc_err_set(s->err, NC_ERR_PROTOCOL, 0, "a page lies behind the memory's end");
+        return nc_err_set(s->err, NC_ERR_PROTOCOL, 0, "page is beyond the end of guest RAM");
     s->last = (uint32_t)page;
     if (zero && *data == 0)
         return nc_pages_zero(&s->coder, s->last);
@@ -182,19 +182,20 @@ static int read_page(struct sender *s, uint64_t word)
     return nc_pages_page(&s->coder, s->last, data);
 }
 
-/* What is not known may go on with the block of the page before: QEMU is told which that is. */
-static int pass_unknown(struct sender *s)
+/* Forward the stream from an unknown record on. It may refer to the previous page's RAM block, so
+ * replay that page first. */
+static int forward_unknown(struct sender *s)
 {
-    if (s->left_out && nc_pages_again(&s->coder, s->last) != NC_ERR_OK)
+    if (s->withheld && nc_pages_again(&s->coder, s->last) != NC_ERR_OK)
         return NC_ERR_CLOSED;
-    return pass_rest(s);
+    return forward_rest(s);
 }
 
-/* The records of the memory's section; *ret_rest: the stream was passed on to its end. */
-static int read_memory(struct sender *s, bool *ret_rest)
+/* Parse the records of a RAM section; *ret_rest: the whole remaining stream was forwarded. */
+static int read_ram_section(struct sender *s, bool *ret_rest)
 {
     for (;;) {
-        const uint8_t *data = take(s, 8);
+        const uint8_t *data = consume_input(s, 8);
         uint64_t word;
         unsigned int flags;
         int code;
@@ -208,13 +209,13 @@ static int read_memory(struct sender *s, bool *ret_rest)
         } else if (word % NC_PAGES_PAGE == QEMU_SIZES) {
             code = nc_pages_pass(&s->coder, data, 8);
             if (code == NC_ERR_OK)
-                code = read_sizes(s, word - QEMU_SIZES);
+                code = read_ram_block_sizes(s, word - QEMU_SIZES);
         } else if (word == QEMU_END) {
             return nc_pages_pass(&s->coder, data, 8);
         } else {
             s->at -= 8;
             *ret_rest = true;
-            return pass_unknown(s);
+            return forward_unknown(s);
         }
         if (code != NC_ERR_OK)
             return code;
@@ -223,10 +224,10 @@ static int read_memory(struct sender *s, bool *ret_rest)
 
 /* --- The stream ------------------------------------------------------------------------------ */
 
-/* The head of a section; *ret_memory: what follows are the memory's records. */
-static int read_start(struct sender *s, bool *ret_memory)
+/* Parse a section header; *ret_memory: RAM records follow. */
+static int read_section_header(struct sender *s, bool *ret_memory)
 {
-    const uint8_t *data = taken(s, 5);
+    const uint8_t *data = forward_input(s, 5);
     uint32_t id;
     size_t length;
 
@@ -234,7 +235,7 @@ static int read_start(struct sender *s, bool *ret_memory)
         return NC_ERR_CLOSED;
     id = load32(data);
     length = data[4];
-    data = taken(s, length + 8);
+    data = forward_input(s, length + 8);
     if (data == NULL)
         return NC_ERR_CLOSED;
     *ret_memory = length == 3 && memcmp(data, "ram", 3) == 0 && load32(data + length + 4) == 4;
@@ -251,51 +252,51 @@ static int read_section(struct sender *s, uint8_t kind, bool *ret_rest)
 
     switch (kind) {
     case START:
-        code = read_start(s, &memory);
+        code = read_section_header(s, &memory);
         break;
     case PART:
     case END:
-        data = taken(s, 4);
+        data = forward_input(s, 4);
         if (data == NULL)
             return NC_ERR_CLOSED;
         memory = load32(data) == s->memory_id;
         break;
     case FOOTER:
-        return taken(s, 4) != NULL ? NC_ERR_OK : NC_ERR_CLOSED;
+        return forward_input(s, 4) != NULL ? NC_ERR_OK : NC_ERR_CLOSED;
     case CONFIGURATION:
-        data = taken(s, 4);
+        data = forward_input(s, 4);
         if (data == NULL || load32(data) > 255)
             return NC_ERR_CLOSED;
-        return taken(s, load32(data)) != NULL ? NC_ERR_OK : NC_ERR_CLOSED;
+        return forward_input(s, load32(data)) != NULL ? NC_ERR_OK : NC_ERR_CLOSED;
     case COMMAND:
-        data = taken(s, 4);
+        data = forward_input(s, 4);
         if (data == NULL)
             return NC_ERR_CLOSED;
-        return taken(s, (size_t)data[2] << 8 | data[3]) != NULL ? NC_ERR_OK : NC_ERR_CLOSED;
+        return forward_input(s, (size_t)data[2] << 8 | data[3]) != NULL ? NC_ERR_OK : NC_ERR_CLOSED;
     default:
         break;
     }
     if (code != NC_ERR_OK)
         return code;
     if (memory)
-        return read_memory(s, ret_rest);
+        return read_ram_section(s, ret_rest);
     *ret_rest = true;
-    return pass_rest(s);
+    return forward_rest(s);
 }
 
 static int read_stream(struct sender *s)
 {
-    const uint8_t *data = taken(s, 8);
+    const uint8_t *data = forward_input(s, 8);
     bool rest = false;
 
     if (data == NULL)
-        return pass_rest(s);
+        return forward_rest(s);
     if (load32(data) != MAGIC || load32(data + 4) != VERSION)
-        return pass_rest(s);
+        return forward_rest(s);
     while (!rest) {
         int code;
 
-        data = taken(s, 1);
+        data = forward_input(s, 1);
         if (data == NULL)
             return s->ended ? nc_pages_flush(&s->coder) : NC_ERR_CLOSED;
         code = read_section(s, *data, &rest);
@@ -321,13 +322,13 @@ int nc_pages_send(int from, int to, const struct nc_pages_terms *terms,
 
     s.input = malloc(INPUT_BYTES);
     if (code == NC_ERR_OK && s.input == NULL)
-        code = nc_err_set(s.err, NC_ERR_MEMORY, 0, "no room for QEMU's stream");
+        code = nc_err_set(s.err, NC_ERR_MEMORY, 0, "out of memory for the migration stream");
     if (code == NC_ERR_OK)
         code = read_stream(&s);
     written = nc_pages_coder_close(&s.coder);
     code = written != NC_ERR_OK ? written : code;
     if (code == NC_ERR_CLOSED && s.err->code != NC_ERR_CLOSED)
-        (void)nc_err_set(s.err, NC_ERR_CLOSED, 0, "the stream ended in the middle");
+        (void)nc_err_set(s.err, NC_ERR_CLOSED, 0, "the migration stream ended unexpectedly");
     free(s.input);
     return code;
 }

@@ -4,8 +4,8 @@
 #include <poll.h>
 #include <sys/socket.h>
 
-/* Whether anything happened in time; a signal counts. */
-static int wait_for(int socket, short events, int patience)
+/* Poll the socket; returns false only on timeout (a signal counts as an event). */
+static int wait_for_socket(int socket, short events, int patience)
 {
     struct pollfd one = {.fd = socket, .events = events};
 
@@ -21,9 +21,9 @@ int nc_pages_write(int socket, const uint8_t *data, size_t size, struct nc_err *
             data += sent;
             size -= (size_t)sent;
         } else if (errno == EAGAIN || errno == EWOULDBLOCK) {
-            (void)wait_for(socket, POLLOUT, -1);
+            (void)wait_for_socket(socket, POLLOUT, -1);
         } else if (errno != EINTR) {
-            return nc_err_set(err, NC_ERR_CLOSED, errno, "the other side went away");
+            return nc_err_set(err, NC_ERR_CLOSED, errno, "the peer disconnected");
         }
     }
     return NC_ERR_OK;
@@ -39,10 +39,10 @@ int nc_pages_read(int socket, uint8_t *ret_data, size_t size, int patience, size
         if (got >= 0)
             return NC_ERR_OK;
         if (errno == EAGAIN || errno == EWOULDBLOCK) {
-            if (!wait_for(socket, POLLIN, patience))
+            if (!wait_for_socket(socket, POLLIN, patience))
                 return -1;
         } else if (errno != EINTR) {
-            return nc_err_set(err, NC_ERR_CLOSED, errno, "the other side went away");
+            return nc_err_set(err, NC_ERR_CLOSED, errno, "the peer disconnected");
         }
     }
 }
@@ -60,7 +60,7 @@ int nc_pages_read_all(int socket, uint8_t *ret_data, size_t size, bool *ret_end,
         if (got == 0) {
             *ret_end = done == 0;
             return done == 0 ? NC_ERR_OK
-                             : nc_err_set(err, NC_ERR_CLOSED, 0, "it ended within a message");
+                             : nc_err_set(err, NC_ERR_CLOSED, 0, "connection closed mid-message");
         }
         done += got;
     }
