@@ -12,12 +12,11 @@
 
 #include "nc_rdma_private.h"
 
-/* Linux 5.12 copies pinned pages when a process forks; a fork in an older one can take the pages
- * that the device writes away from us. NovaCron forks (QEMU), and ibv_fork_init() as the remedy
- * splits a mapping for each registered range until max_map_count is reached, so an operator has to
- * ask for it. The library of rdma-core 35 and later asks the kernel; of an older one we look at the
- * kernel's version. */
-static int check_fork(const struct nc_verbs *verbs, struct nc_err *err)
+/* Check that fork() is safe with registered memory. Linux 5.12 copies pinned pages on fork; older
+ * kernels may detach the pages that the device writes to. NovaCron forks (QEMU), and the remedy,
+ * ibv_fork_init(), splits a mapping per registered range until max_map_count is hit, so it is
+ * opt-in. rdma-core 35 and later asks the kernel; otherwise check the kernel version. */
+static int check_fork_safety(const struct nc_verbs *verbs, struct nc_err *err)
 {
     int (*is_fork_initialized)(void) = NULL;
     struct utsname kernel;
@@ -37,24 +36,24 @@ static int check_fork(const struct nc_verbs *verbs, struct nc_err *err)
                       "start the node with RDMAV_FORK_SAFE=1");
 }
 
-static int is_zero(const union ibv_gid *gid)
+static int is_zero_gid(const union ibv_gid *gid)
 {
     return gid->global.subnet_prefix == 0 && gid->global.interface_id == 0;
 }
 
-/* How good a GID is to be reached at: 3 routable RoCE v2, 2 other RoCE v2, 1 any, 0 none. */
-static int rank_of(const union ibv_gid *gid, int roce_v2)
+/* Rank a GID as an address: 3 routable RoCE v2, 2 other RoCE v2, 1 any other, 0 empty. */
+static int rank_gid(const union ibv_gid *gid, int roce_v2)
 {
     const uint8_t *raw = gid->raw;
     int link_local = raw[0] == 0xfe && (raw[1] & 0xc0) == 0x80;
     int multicast = raw[0] == 0xff;
 
-    if (is_zero(gid))
+    if (is_zero_gid(gid))
         return 0;
     return !roce_v2 ? 1 : link_local || multicast ? 2 : 3;
 }
 
-/* The type of a GID is in sysfs only: ibv_query_gid_type is private to the library. */
+/* Return whether a GID is RoCE v2, from sysfs: ibv_query_gid_type is private to the library. */
 static int is_roce_v2(const struct nc_rdma *rdma, int index)
 {
     char path[NC_VERBS_PATH_BYTES + 64];
@@ -76,18 +75,18 @@ static int is_roce_v2(const struct nc_rdma *rdma, int index)
     return strncmp(text, "RoCE v2", 7) == 0;
 }
 
-static int choose_gid(struct nc_rdma *rdma, int wanted, struct nc_err *err)
+static int choose_gid(struct nc_rdma *rdma, int requested, struct nc_err *err)
 {
-    int first = wanted >= 0 ? wanted : 0;
+    int first = requested >= 0 ? requested : 0;
     /* sgid_index has eight bits. */
     int end = rdma->port.gid_tbl_len < 256 ? rdma->port.gid_tbl_len : 256;
     int best = 0;
 
-    if (wanted >= end)
-        return nc_err_set(err, NC_ERR_NOT_FOUND, 0, "%s port %u has no GID %d, but %d of them",
-                          rdma->device.name, rdma->port_number, wanted, end);
-    if (wanted >= 0)
-        end = wanted + 1;
+    if (requested >= end)
+        return nc_err_set(err, NC_ERR_NOT_FOUND, 0, "%s port %u has no GID %d (table size %d)",
+                          rdma->device.name, rdma->port_number, requested, end);
+    if (requested >= 0)
+        end = requested + 1;
     else if (rdma->port.link_layer == IBV_LINK_LAYER_INFINIBAND && end > 1)
         end = 1; /* the first is the port's own, the others are aliases */
     for (int index = first; index < end && best < 3; index++) {
@@ -97,7 +96,7 @@ static int choose_gid(struct nc_rdma *rdma, int wanted, struct nc_err *err)
         memset(&gid, 0, sizeof gid);
         if (rdma->query_gid(rdma->context, rdma->port_number, index, &gid) != 0)
             continue;
-        rank = rank_of(&gid, is_roce_v2(rdma, index));
+        rank = rank_gid(&gid, is_roce_v2(rdma, index));
         if (rank > best) {
             best = rank;
             rdma->gid = gid;
@@ -105,13 +104,13 @@ static int choose_gid(struct nc_rdma *rdma, int wanted, struct nc_err *err)
         }
     }
     if (best == 0)
-        return nc_err_set(err, wanted >= 0 ? NC_ERR_NOT_FOUND : NC_ERR_UNAVAILABLE, 0,
+        return nc_err_set(err, requested >= 0 ? NC_ERR_NOT_FOUND : NC_ERR_UNAVAILABLE, 0,
                           "%s port %u has no address (GID%s %d is empty)", rdma->device.name,
-                          rdma->port_number, wanted >= 0 ? "" : "s from", first);
+                          rdma->port_number, requested >= 0 ? "" : "s from", first);
     return NC_ERR_OK;
 }
 
-static int choose_port(struct nc_rdma *rdma, int wanted, struct nc_err *err)
+static int choose_port(struct nc_rdma *rdma, int requested, struct nc_err *err)
 {
     struct ibv_device_attr attributes;
     int failure;
@@ -122,11 +121,11 @@ static int choose_port(struct nc_rdma *rdma, int wanted, struct nc_err *err)
     if (failure != 0)
         return nc_err_set(err, nc_verbs_code(failure), failure, "ibv_query_device failed for %s",
                           rdma->device.name);
-    last = wanted != 0 ? wanted : attributes.phys_port_cnt;
+    last = requested != 0 ? requested : attributes.phys_port_cnt;
     if (last > attributes.phys_port_cnt)
-        return nc_err_set(err, NC_ERR_NOT_FOUND, 0, "%s has no port %d, but %u of them",
-                          rdma->device.name, wanted, attributes.phys_port_cnt);
-    for (int number = wanted != 0 ? wanted : 1; number <= last; number++) {
+        return nc_err_set(err, NC_ERR_NOT_FOUND, 0, "%s has no port %d (port count %u)",
+                          rdma->device.name, requested, attributes.phys_port_cnt);
+    for (int number = requested != 0 ? requested : 1; number <= last; number++) {
         memset(&rdma->port, 0, sizeof rdma->port);
         failure = rdma->verbs->query_port(rdma->context, (uint8_t)number, &rdma->port);
         if (failure != 0)
@@ -146,10 +145,10 @@ static int set_nonblocking(int fd)
     return flags < 0 ? -1 : fcntl(fd, F_SETFL, flags | O_NONBLOCK);
 }
 
-/* A driver that can take its device from under its users says DEVICE_FATAL. One that cannot, such
- * as Soft-RoCE of Linux 6.1, removes the device file and then waits until every user has closed,
- * with the transfers going on: there, only the missing file says that we should let go. */
-static int watch(struct nc_rdma *rdma, struct nc_err *err)
+/* Start watching for the device's removal. Drivers that can detach their users raise DEVICE_FATAL.
+ * Others (Soft-RoCE in Linux 6.1) delete the device file and wait for all users to close while
+ * transfers continue, so the missing file is the only sign. */
+static int watch_device_removal(struct nc_rdma *rdma, struct nc_err *err)
 {
     const struct ibv_device *device = rdma->context->device;
 
@@ -161,10 +160,10 @@ static int watch(struct nc_rdma *rdma, struct nc_err *err)
                           rdma->device.name);
     (void)snprintf(rdma->node_path, sizeof rdma->node_path, "/dev/infiniband/%.*s",
                    (int)sizeof device->dev_name, device->dev_name);
-    /* Without it (no device file under this name in a container, no inotify instance left), a
-     * removed device of such a driver is noticed when its link stops answering. */
+    /* Without inotify (no such device file in a container, no instance left), the removal is
+     * detected only when the link times out. */
     rdma->watch_fd = inotify_init1(IN_CLOEXEC | IN_NONBLOCK);
-    /* ATTRIB: the link count changes at once; DELETE_SELF waits for the last who has it open. */
+    /* ATTRIB fires at once on unlink; DELETE_SELF only after the last close. */
     if (rdma->watch_fd >= 0 &&
         inotify_add_watch(rdma->watch_fd, rdma->node_path, IN_ATTRIB | IN_DELETE_SELF) < 0) {
         (void)close(rdma->watch_fd);
@@ -173,7 +172,7 @@ static int watch(struct nc_rdma *rdma, struct nc_err *err)
     return NC_ERR_OK;
 }
 
-static void lose(struct nc_rdma *rdma, enum nc_rdma_loss loss)
+static void mark_device_lost(struct nc_rdma *rdma, enum nc_rdma_loss loss)
 {
     uint64_t one = 1;
 
@@ -190,14 +189,14 @@ enum nc_rdma_loss nc_rdma_watch(struct nc_rdma *rdma)
     while (rdma->get_async_event(rdma->context, &event) == 0) {
         int type = event.event_type;
 
-        /* At once: destroying the object the event is about waits for this. */
+        /* Acknowledge now: destroying the event's object blocks until then. */
         rdma->ack_async_event(&event);
         if (type == IBV_EVENT_DEVICE_FATAL)
-            lose(rdma, NC_RDMA_BROKEN);
+            mark_device_lost(rdma, NC_RDMA_BROKEN);
     }
     while (rdma->watch_fd >= 0 && read(rdma->watch_fd, buffer, sizeof buffer) > 0) {
         if (access(rdma->node_path, F_OK) != 0 && errno == ENOENT)
-            lose(rdma, NC_RDMA_REMOVED);
+            mark_device_lost(rdma, NC_RDMA_REMOVED);
     }
     return (enum nc_rdma_loss)atomic_load(&rdma->lost);
 }
@@ -220,8 +219,7 @@ static int open_device(struct nc_rdma *rdma, size_t index, const struct nc_rdma_
 {
     int code;
 
-    /* Queue pairs of iWARP are connected through the connection manager only, and its writes carry
-     * no immediate value. */
+    /* iWARP needs the connection manager, and its writes carry no immediate value. */
     if (rdma->device.transport != IBV_TRANSPORT_IB)
         return nc_err_set(err, NC_ERR_UNAVAILABLE, 0, "%s is neither InfiniBand nor RoCE",
                           rdma->device.name);
@@ -237,7 +235,7 @@ static int open_device(struct nc_rdma *rdma, size_t index, const struct nc_rdma_
     if (code == NC_ERR_OK)
         code = choose_gid(rdma, options->gid_index, err);
     if (code == NC_ERR_OK)
-        code = watch(rdma, err);
+        code = watch_device_removal(rdma, err);
     if (code != NC_ERR_OK)
         close_device(rdma);
     return code;
@@ -246,22 +244,22 @@ static int open_device(struct nc_rdma *rdma, size_t index, const struct nc_rdma_
 static int choose_device(struct nc_rdma *rdma, const struct nc_rdma_options *options,
                          struct nc_err *err)
 {
-    const char *wanted = options->device != NULL ? options->device : "";
+    const char *requested = options->device != NULL ? options->device : "";
     struct nc_err failure = {0};
 
-    (void)nc_err_set(&failure, NC_ERR_NOT_FOUND, 0, "there is no RDMA device %s", wanted);
+    (void)nc_err_set(&failure, NC_ERR_NOT_FOUND, 0, "RDMA device %s not found", requested);
     for (size_t index = 0; index < nc_verbs_count(rdma->verbs); index++) {
         struct nc_err one = {0};
         int code = nc_verbs_device(rdma->verbs, index, &rdma->device, &one);
 
         if (code == NC_ERR_OK) {
-            if (wanted[0] != '\0' && strcmp(rdma->device.name, wanted) != 0)
+            if (requested[0] != '\0' && strcmp(rdma->device.name, requested) != 0)
                 continue;
             code = open_device(rdma, index, options, &one);
         }
         if (code == NC_ERR_OK)
             return NC_ERR_OK;
-        /* A device that is forbidden says more than another one that is down; else the first. */
+        /* Report the first error, but prefer e.g. a denied device to one that is down. */
         if (failure.code == NC_ERR_NOT_FOUND ||
             (failure.code == NC_ERR_UNAVAILABLE && one.code != NC_ERR_UNAVAILABLE))
             failure = one;
@@ -284,7 +282,7 @@ int nc_rdma_open(const struct nc_rdma_options *options, struct nc_rdma **ret_rdm
                           options->port, options->gid_index);
     rdma = calloc(1, sizeof *rdma);
     if (rdma == NULL)
-        return nc_err_set(err, NC_ERR_MEMORY, ENOMEM, "no memory for an RDMA device");
+        return nc_err_set(err, NC_ERR_MEMORY, ENOMEM, "out of memory for an RDMA device");
     atomic_init(&rdma->users, 1);
     rdma->watch_fd = -1;
     rdma->lost_fd = -1;
@@ -297,7 +295,7 @@ int nc_rdma_open(const struct nc_rdma_options *options, struct nc_rdma **ret_rdm
         goto fail;
     NC_RDMA_SYMBOLS(X)
 #undef X
-    code = check_fork(rdma->verbs, err);
+    code = check_fork_safety(rdma->verbs, err);
     if (code == NC_ERR_OK)
         code = choose_device(rdma, options, err);
     if (code != NC_ERR_OK)

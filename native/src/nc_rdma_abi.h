@@ -1,12 +1,11 @@
-/* The part of libibverbs' binary interface that moves data, declared here for the reason given in
- * nc_verbs_abi.h. Objects that the library allocates are declared as far as they are read; objects
- * that we allocate are declared whole. The enumerators have the library's names and values. */
+/* Declarations of libibverbs' data path ABI; see nc_verbs_abi.h. Structs that the library allocates
+ * are declared only as far as we read them, ours in full. Enumerators match the library's. */
 #ifndef NC_RDMA_ABI_H
 #define NC_RDMA_ABI_H
 
 #include "nc_verbs_abi.h"
 
-/* The two calls on completion channels were never changed after the first version. */
+/* The two completion channel calls exist only in the first symbol version. */
 #define NC_RDMA_VERSION_0 "IBVERBS_1.0"
 #define NC_RDMA_VERSION_FORK "IBVERBS_1.13"
 
@@ -88,7 +87,7 @@ struct ibv_wc;
 struct ibv_send_wr;
 struct ibv_recv_wr;
 
-/* The calls that verbs.h makes inline. The others of the table are exported functions' business. */
+/* The calls that verbs.h inlines. The other entries are reached through exported functions. */
 struct ibv_context_ops {
     void *before_poll_cq[11];
     int (*poll_cq)(struct ibv_cq *, int, struct ibv_wc *);

@@ -17,52 +17,49 @@
 
 #include "nc_rdma_private.h"
 
-/* How long a silent peer is waited for: 4.096 us * 2^16 = 0.27 s for one acknowledgement, seven
- * times, 1.9 s in all; a device may take up to four times as long for each. Shorter would give up
- * over a switch that reroutes for a second; longer would hold chunks that TCP could carry. Not the
- * seven retries that are possible: to Soft-RoCE seven means for ever. */
-#define ACK_TIMEOUT 16
+/* Peer timeout: 4.096 us * 2^16 = 0.27 s per attempt, seven attempts, 1.9 s in all; a device may
+ * take up to four times as long. Shorter would fail while a switch reroutes; longer would delay
+ * chunks that TCP could carry. Not seven retries: Soft-RoCE treats that as infinite. */
+#define ACK_TIMEOUT_LOG2 16
 #define ACK_RETRIES 6
-/* Each write has its receive posted before, so a peer that is not ready broke the rules or has a
- * device that is briefly behind with fetching receives: six times 0.64 ms bridge the second, and
- * seven, which means for ever, would hide the first. */
-#define READY_RETRIES 6
-#define READY_TIMER 12
-/* With the retries, a peer is missed after three seconds at most. */
+/* Receives are posted in advance, so receiver-not-ready means a protocol violation or a briefly
+ * lagging device. Six retries of 0.64 ms cover the lag; seven (infinite) would hide a violation. */
+#define RNR_RETRIES 6
+#define RNR_TIMER_CODE 12
+/* Including retries, a dead peer is detected within three seconds. */
 uint64_t nc_rdma_probe_ns = 1000000000;
-/* A route through routers may be as long as IP allows. */
+/* The IP maximum. */
 #define HOP_LIMIT 255
 
-#define HUGE_PAGE (2u << 20)
+#define HUGE_PAGE_BYTES (2u << 20)
 
-static int locked_code(int os_errno)
+static int memlock_error_code(int os_errno)
 {
     struct rlimit limit;
 
     if (os_errno == EPERM || os_errno == EACCES)
         return NC_ERR_DENIED;
-    /* The kernel says ENOMEM when pages may not be locked. Without a limit it means what it says.
-     */
+    /* With a finite RLIMIT_MEMLOCK, ENOMEM means that the limit was hit. */
     if ((os_errno == ENOMEM || os_errno == EAGAIN) && getrlimit(RLIMIT_MEMLOCK, &limit) == 0 &&
         limit.rlim_cur != RLIM_INFINITY)
         return NC_ERR_DENIED;
     return (int)nc_verbs_code(os_errno);
 }
 
-/* Sets *err for a call that pins memory: slabs by ibv_reg_mr, rings by the two creating calls. */
-static int locked_error(const struct nc_rdma_channel *channel, const char *call, size_t bytes,
+/* Set *err for a failed call that pins memory (ibv_reg_mr, ibv_create_cq, ibv_create_qp). */
+static int set_memlock_error(const struct nc_rdma_channel *channel, const char *call, size_t bytes,
                         int os_errno, struct nc_err *err)
 {
-    int code = locked_code(os_errno);
+    int code = memlock_error_code(os_errno);
     struct rlimit limit;
 
     if (code == NC_ERR_DENIED && getrlimit(RLIMIT_MEMLOCK, &limit) == 0) {
         if (limit.rlim_cur == RLIM_INFINITY)
             return nc_err_set(err, NC_ERR_DENIED, os_errno,
-                              "%s may not lock %zu bytes, although RLIMIT_MEMLOCK is unlimited",
+                              "%s cannot lock %zu bytes, although RLIMIT_MEMLOCK is unlimited",
                               call, bytes);
         return nc_err_set(err, NC_ERR_DENIED, os_errno,
-                          "%s may not lock %zu bytes: RLIMIT_MEMLOCK is %llu bytes; raise it "
+                          "%s cannot lock %zu bytes: RLIMIT_MEMLOCK is %llu bytes; raise it "
                           "(LimitMEMLOCK= of the unit, ulimit -l)",
                           call, bytes, (unsigned long long)limit.rlim_cur);
     }
@@ -70,8 +67,8 @@ static int locked_error(const struct nc_rdma_channel *channel, const char *call,
                       bytes, channel->rdma->device.name);
 }
 
-/* No MAP_POPULATE: registering faults every page in, and a registration that is refused should not
- * have cost the pages first; nor could huge pages be asked for after it. */
+/* Map and register a slab. No MAP_POPULATE: registration faults the pages in, a refused one should
+ * cost nothing, and huge pages must be requested first. */
 static int open_slab(struct nc_rdma_channel *channel, int access, uint8_t **ret_slab,
                      struct ibv_mr **ret_region, struct nc_err *err)
 {
@@ -80,22 +77,21 @@ static int open_slab(struct nc_rdma_channel *channel, int access, uint8_t **ret_
         mmap(NULL, channel->slab_bytes, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
 
     if (slab == MAP_FAILED)
-        return nc_err_set(err, NC_ERR_MEMORY, errno, "no memory for a slab of %zu bytes",
+        return nc_err_set(err, NC_ERR_MEMORY, errno, "out of memory for an RDMA slab of %zu bytes",
                           channel->slab_bytes);
     *ret_slab = slab;
-    /* Hints both. A child has no use for the slabs, and the kernel would copy pinned pages for it.
-     */
+    /* Both are hints. A child needs no slabs, and fork would copy the pinned pages. */
     (void)madvise(slab, channel->slab_bytes, MADV_DONTFORK);
-    if (channel->slab_bytes >= HUGE_PAGE)
+    if (channel->slab_bytes >= HUGE_PAGE_BYTES)
         (void)madvise(slab, channel->slab_bytes, MADV_HUGEPAGE);
     errno = 0;
     *ret_region = rdma->reg_mr(channel->pd, slab, channel->slab_bytes, access);
     if (*ret_region == NULL)
-        return locked_error(channel, "ibv_reg_mr", channel->slab_bytes, errno, err);
+        return set_memlock_error(channel, "ibv_reg_mr", channel->slab_bytes, errno, err);
     return NC_ERR_OK;
 }
 
-static int add(struct nc_rdma_channel *channel, int fd, struct nc_err *err)
+static int add_to_epoll(struct nc_rdma_channel *channel, int fd, struct nc_err *err)
 {
     struct epoll_event event = {.events = EPOLLIN, .data = {.fd = fd}};
 
@@ -104,7 +100,7 @@ static int add(struct nc_rdma_channel *channel, int fd, struct nc_err *err)
     return NC_ERR_OK;
 }
 
-/* One descriptor for all that can happen, so that the caller needs to know of one. */
+/* Create the epoll set that combines all of the channel's events in one fd. */
 static int open_events(struct nc_rdma_channel *channel, struct nc_err *err)
 {
     struct nc_rdma *rdma = channel->rdma;
@@ -123,28 +119,27 @@ static int open_events(struct nc_rdma_channel *channel, struct nc_err *err)
     flags = fcntl(channel->events->fd, F_GETFL);
     if (flags < 0 || fcntl(channel->events->fd, F_SETFL, flags | O_NONBLOCK) != 0)
         return nc_err_set(err, NC_ERR_SYSTEM, errno, "fcntl failed on a completion channel");
-    code = add(channel, channel->events->fd, err);
+    code = add_to_epoll(channel, channel->events->fd, err);
     if (code == NC_ERR_OK)
-        code = add(channel, channel->more_fd, err);
+        code = add_to_epoll(channel, channel->more_fd, err);
     if (code == NC_ERR_OK)
-        code = add(channel, rdma->context->async_fd, err);
+        code = add_to_epoll(channel, rdma->context->async_fd, err);
     if (code == NC_ERR_OK)
-        code = add(channel, rdma->watch_fd, err);
+        code = add_to_epoll(channel, rdma->watch_fd, err);
     if (code == NC_ERR_OK)
-        code = add(channel, rdma->lost_fd, err);
+        code = add_to_epoll(channel, rdma->lost_fd, err);
     return code;
 }
 
-static int open_queue(struct nc_rdma_channel *channel, struct nc_err *err)
+static int open_queue_pair(struct nc_rdma_channel *channel, struct nc_err *err)
 {
     struct nc_rdma *rdma = channel->rdma;
-    /* Sends: each transmit slot once, and as many writes that only return credits. Receives: the
-     * peer has outstanding at most a write into each of our slots and, as each write without a
-     * message returns one slot at least, as many of those as it has slots, which is at most the
-     * maximum. One more send is a probe, which takes no receive. */
+    /* Sends: one per transmit slot, as many credit-only writes, and a probe (which needs no
+     * receive). Receives: one per local slot, plus the peer's credit-only writes, each of which
+     * returns at least one of its at most NC_RDMA_MAX_SLOTS slots. */
     uint32_t sends = 2 * channel->slots + 1;
     uint32_t receives = channel->slots + NC_RDMA_MAX_SLOTS;
-    struct ibv_qp_init_attr wanted = {
+    struct ibv_qp_init_attr init = {
         .cap = {.max_send_wr = sends,
                 .max_recv_wr = receives,
                 .max_send_sge = 1,
@@ -162,19 +157,19 @@ static int open_queue(struct nc_rdma_channel *channel, struct nc_err *err)
     channel->cq =
         rdma->create_cq(rdma->context, (int)(sends + receives), channel, channel->events, 0);
     if (channel->cq == NULL)
-        return locked_error(channel, "ibv_create_cq", (size_t)(sends + receives) * 64, errno, err);
-    /* Before anything can complete, so that the descriptor can be trusted from the beginning. */
+        return set_memlock_error(channel, "ibv_create_cq", (size_t)(sends + receives) * 64, errno, err);
+    /* Arm before anything can complete, so that the fd misses no event. */
     failure = rdma->context->ops.req_notify_cq(channel->cq, 0);
     if (failure != 0)
         return nc_err_set(err, nc_verbs_code(failure), failure, "ibv_req_notify_cq failed on %s",
                           rdma->device.name);
     channel->armed = 1;
-    wanted.send_cq = channel->cq;
-    wanted.recv_cq = channel->cq;
+    init.send_cq = channel->cq;
+    init.recv_cq = channel->cq;
     errno = 0;
-    channel->qp = rdma->create_qp(channel->pd, &wanted);
+    channel->qp = rdma->create_qp(channel->pd, &init);
     if (channel->qp == NULL)
-        return locked_error(channel, "ibv_create_qp", (size_t)(sends + receives) * 64, errno, err);
+        return set_memlock_error(channel, "ibv_create_qp", (size_t)(sends + receives) * 64, errno, err);
     failure = rdma->modify_qp(channel->qp, &attributes,
                               IBV_QP_STATE | IBV_QP_PKEY_INDEX | IBV_QP_PORT | IBV_QP_ACCESS_FLAGS);
     if (failure != 0)
@@ -184,7 +179,7 @@ static int open_queue(struct nc_rdma_channel *channel, struct nc_err *err)
     return NC_ERR_OK;
 }
 
-static int build(struct nc_rdma_channel *channel, struct nc_err *err)
+static int init_channel(struct nc_rdma_channel *channel, struct nc_err *err)
 {
     struct nc_rdma *rdma = channel->rdma;
     uint8_t psn[3];
@@ -198,8 +193,7 @@ static int build(struct nc_rdma_channel *channel, struct nc_err *err)
     code = open_events(channel, err);
     if (code != NC_ERR_OK)
         return code;
-    /* A domain for each channel: a key works in its own domain only, so a peer that learned the key
-     * of another peer's slots could not write them. */
+    /* One protection domain per channel, so that a peer cannot use another peer's key. */
     errno = 0;
     channel->pd = rdma->alloc_pd(rdma->context);
     if (channel->pd == NULL)
@@ -207,12 +201,12 @@ static int build(struct nc_rdma_channel *channel, struct nc_err *err)
                           rdma->device.name);
     code = open_slab(channel, IBV_ACCESS_LOCAL_WRITE | IBV_ACCESS_REMOTE_WRITE,
                      &channel->receive_slab, &channel->receive_mr, err);
-    /* The device only reads this one, but pages of a mapping that was never written to are pinned
-     * as private ones for certain only when it may write. The peer never learns the key. */
+    /* The device only reads this slab, but untouched pages are reliably pinned as private only with
+     * write access. The peer never learns the key. */
     if (code == NC_ERR_OK)
         code = open_slab(channel, IBV_ACCESS_LOCAL_WRITE, &channel->transmit_slab,
                          &channel->transmit_mr, err);
-    return code == NC_ERR_OK ? open_queue(channel, err) : code;
+    return code == NC_ERR_OK ? open_queue_pair(channel, err) : code;
 }
 
 int nc_rdma_channel_open(struct nc_rdma *rdma, uint32_t slots, uint32_t slot_bytes,
@@ -227,17 +221,17 @@ int nc_rdma_channel_open(struct nc_rdma *rdma, uint32_t slots, uint32_t slot_byt
         slot_bytes % 4096 != 0 || __builtin_mul_overflow(slots, slot_bytes, &slab_bytes))
         return nc_err_set(
             err, NC_ERR_INVALID, 0,
-            "%u slots of %u bytes: 2 to 1024 slots of a multiple of 4096 are possible", slots,
+            "invalid RDMA slots (%u of %u bytes): need 2 to 1024, each a multiple of 4096 bytes", slots,
             slot_bytes);
     if (nc_rdma_lost(rdma))
         return nc_err_set(err, NC_ERR_UNAVAILABLE, 0, "RDMA device %s was removed or failed",
                           rdma->device.name);
     if (rdma->port.max_msg_sz != 0 && slot_bytes > rdma->port.max_msg_sz)
-        return nc_err_set(err, NC_ERR_INVALID, 0, "slots of %u bytes: %s moves at most %u at once",
+        return nc_err_set(err, NC_ERR_INVALID, 0, "slot size %u exceeds %s's message limit of %u",
                           slot_bytes, rdma->device.name, rdma->port.max_msg_sz);
     channel = calloc(1, sizeof *channel);
     if (channel == NULL)
-        return nc_err_set(err, NC_ERR_MEMORY, ENOMEM, "no memory for an RDMA channel");
+        return nc_err_set(err, NC_ERR_MEMORY, ENOMEM, "out of memory for an RDMA channel");
     channel->rdma = rdma;
     channel->slots = slots;
     channel->slot_bytes = slot_bytes;
@@ -246,7 +240,7 @@ int nc_rdma_channel_open(struct nc_rdma *rdma, uint32_t slots, uint32_t slot_byt
     channel->epoll_fd = -1;
     channel->more_fd = -1;
     channel->timer_fd = -1;
-    code = build(channel, err);
+    code = init_channel(channel, err);
     if (code != NC_ERR_OK) {
         nc_rdma_channel_close(channel);
         return code;
@@ -276,7 +270,7 @@ void nc_rdma_channel_close(struct nc_rdma_channel *channel)
         (void)munmap(channel->receive_slab, channel->slab_bytes);
     if (channel->pd != NULL)
         (void)rdma->dealloc_pd(channel->pd);
-    /* The set goes before what is in it: the completion channel closes its own descriptor. */
+    /* Close the epoll set before its members; the completion channel closes its own fd. */
     if (channel->epoll_fd >= 0)
         (void)close(channel->epoll_fd);
     if (channel->events != NULL)
@@ -305,7 +299,7 @@ void nc_rdma_channel_local(const struct nc_rdma_channel *channel, struct nc_rdma
     ret_peer->lid = rdma->port.lid;
 }
 
-/* The enum ibv_mtu of so many bytes; 0 if there is none. */
+/* Convert bytes to enum ibv_mtu; 0 if there is no match. */
 static int mtu_code(uint32_t bytes)
 {
     for (int code = 1; code <= 5; code++) {
@@ -322,29 +316,29 @@ static int check_peer(const struct nc_rdma_channel *channel, const struct nc_rdm
     uint64_t bytes = (uint64_t)peer->slots * peer->slot_bytes;
     static const uint8_t zero[16];
     int has_gid = memcmp(peer->gid, zero, sizeof zero) != 0;
-    const char *wrong = NULL;
+    const char *invalid = NULL;
 
     if (peer->slots < NC_RDMA_MIN_SLOTS || peer->slots > NC_RDMA_MAX_SLOTS)
-        wrong = "number of slots";
+        invalid = "number of slots";
     else if (peer->slot_bytes != channel->slot_bytes)
-        wrong = "slot size, which must be ours,"; /* else acquire would promise too much */
+        invalid = "slot size (must match the local one)"; /* else acquire would promise too much */
     else if (peer->address == 0 || peer->address > UINT64_MAX - bytes)
-        wrong = "address";
+        invalid = "address";
     else if (peer->qpn == 0 || peer->qpn > 0xffffff)
-        wrong = "queue pair number";
+        invalid = "queue pair number";
     else if (peer->psn > 0xffffff)
-        wrong = "packet sequence number";
+        invalid = "packet sequence number";
     else if (mtu_code(peer->mtu) == 0)
-        wrong = "MTU";
+        invalid = "MTU";
     else if (rdma->port.link_layer == IBV_LINK_LAYER_INFINIBAND ? !has_gid && peer->lid == 0
                                                                 : !has_gid)
-        wrong = "address (GID, LID)";
-    if (wrong != NULL)
-        return nc_err_set(err, NC_ERR_INVALID, 0, "the peer's %s makes no sense", wrong);
+        invalid = "address (GID, LID)";
+    if (invalid != NULL)
+        return nc_err_set(err, NC_ERR_INVALID, 0, "RDMA peer sent an invalid %s", invalid);
     return NC_ERR_OK;
 }
 
-static struct ibv_ah_attr route_to(const struct nc_rdma *rdma, const struct nc_rdma_peer *peer)
+static struct ibv_ah_attr build_route(const struct nc_rdma *rdma, const struct nc_rdma_peer *peer)
 {
     struct ibv_ah_attr route = {.port_num = rdma->port_number, .dlid = peer->lid};
 
@@ -359,7 +353,7 @@ static struct ibv_ah_attr route_to(const struct nc_rdma *rdma, const struct nc_r
     return route;
 }
 
-static int modify(struct nc_rdma_channel *channel, struct ibv_qp_attr *attributes, int mask,
+static int modify_queue_pair(struct nc_rdma_channel *channel, struct ibv_qp_attr *attributes, int mask,
                   const char *state, struct nc_err *err)
 {
     int failure = channel->rdma->modify_qp(channel->qp, attributes, mask);
@@ -371,8 +365,8 @@ static int modify(struct nc_rdma_channel *channel, struct ibv_qp_attr *attribute
     return NC_ERR_OK;
 }
 
-/* Only a write tells whether the peer is there, and whoever receives, or has no credit left because
- * the peer died with all of them, has none to make. */
+/* Start the keepalive timer. Only a write detects a dead peer, and a side that only receives or has
+ * no credits left would never send one. */
 static int start_probing(struct nc_rdma_channel *channel, struct nc_err *err)
 {
     const struct timespec period = {.tv_sec = (time_t)(nc_rdma_probe_ns / 1000000000),
@@ -384,7 +378,7 @@ static int start_probing(struct nc_rdma_channel *channel, struct nc_err *err)
     channel->timer_fd = timerfd_create(CLOCK_MONOTONIC, TFD_CLOEXEC | TFD_NONBLOCK);
     if (channel->timer_fd < 0 || timerfd_settime(channel->timer_fd, 0, &timer, NULL) != 0)
         return nc_err_set(err, NC_ERR_SYSTEM, errno, "timerfd_create or timerfd_settime failed");
-    return add(channel, channel->timer_fd, err);
+    return add_to_epoll(channel, channel->timer_fd, err);
 }
 
 int nc_rdma_channel_connect(struct nc_rdma_channel *channel, const struct nc_rdma_peer *peer,
@@ -395,26 +389,26 @@ int nc_rdma_channel_connect(struct nc_rdma_channel *channel, const struct nc_rdm
         .qp_state = IBV_QPS_RTR,
         .rq_psn = peer->psn,
         .dest_qp_num = peer->qpn,
-        .ah_attr = route_to(rdma, peer),
+        .ah_attr = build_route(rdma, peer),
         .max_dest_rd_atomic = 1,
-        .min_rnr_timer = READY_TIMER,
+        .min_rnr_timer = RNR_TIMER_CODE,
     };
     int code;
 
     if (channel->connected || channel->failed)
-        return nc_err_set(err, NC_ERR_INVALID, 0, "this RDMA channel was connected before");
+        return nc_err_set(err, NC_ERR_INVALID, 0, "the RDMA channel is already connected");
     code = check_peer(channel, peer, err);
     if (code != NC_ERR_OK)
         return code;
-    channel->connected = 1; /* also where it fails: the queue pair is then of no more use */
+    channel->connected = 1; /* even on failure: the queue pair cannot be reused */
     channel->peer = *peer;
     attributes.path_mtu = mtu_code(peer->mtu);
     if (attributes.path_mtu > rdma->port.active_mtu)
         attributes.path_mtu = rdma->port.active_mtu;
-    /* Before the other side can write: its first write finds a receive. */
+    /* Post receives before the peer can write. */
     code = nc_rdma_receive_more(channel, channel->slots + peer->slots, err);
     if (code == NC_ERR_OK)
-        code = modify(channel, &attributes,
+        code = modify_queue_pair(channel, &attributes,
                       IBV_QP_STATE | IBV_QP_AV | IBV_QP_PATH_MTU | IBV_QP_DEST_QPN | IBV_QP_RQ_PSN |
                           IBV_QP_MAX_DEST_RD_ATOMIC | IBV_QP_MIN_RNR_TIMER,
                       "RTR", err);
@@ -424,11 +418,11 @@ int nc_rdma_channel_connect(struct nc_rdma_channel *channel, const struct nc_rdm
         .qp_state = IBV_QPS_RTS,
         .sq_psn = channel->psn,
         .max_rd_atomic = 1,
-        .timeout = ACK_TIMEOUT,
+        .timeout = ACK_TIMEOUT_LOG2,
         .retry_cnt = ACK_RETRIES,
-        .rnr_retry = READY_RETRIES,
+        .rnr_retry = RNR_RETRIES,
     };
-    code = modify(channel, &attributes,
+    code = modify_queue_pair(channel, &attributes,
                   IBV_QP_STATE | IBV_QP_TIMEOUT | IBV_QP_RETRY_CNT | IBV_QP_RNR_RETRY |
                       IBV_QP_SQ_PSN | IBV_QP_MAX_QP_RD_ATOMIC,
                   "RTS", err);

@@ -1,13 +1,13 @@
-/* The 32 bits that come with each write: what was written, and up to three slots given back.
+/* The 32-bit immediate value of each write: the slot written, and up to three returned slots.
  *
  *   31-30 kind | 29-20 a | 19-10 b | 9-0 c
- *   0: a message in slot a                      1: and slot b is given back
- *   2: and slots b and c are given back         3: no message; a, b and c are given back
- * In kind 3 fewer than three are given back by naming the last one again.
+ *   0: a message in slot a                      1: and slot b is returned
+ *   2: and slots b and c are returned           3: no message; a, b and c are returned
+ * Kind 3 returns fewer than three slots by repeating the last one.
  *
- * A returned slot costs no memory that the peer writes and that would itself need flow control, and
- * no write of its own while messages go the other way. Slots come back by number because the owner
- * of a slot may be done with a later one first. */
+ * Returning a slot needs no peer-written memory (which would need its own flow control), and no
+ * extra write while messages flow the other way. Slots are numbered since they free out of
+ * order. */
 #ifndef NC_RDMA_IMMEDIATE_H
 #define NC_RDMA_IMMEDIATE_H
 
@@ -20,7 +20,7 @@ struct nc_rdma_immediate {
     uint32_t count; /* of returned */
 };
 
-/* A message with at most two returned slots, or no message and one to three. */
+/* Encode a message with up to two returned slots, or one to three returned slots alone. */
 static inline uint32_t nc_rdma_immediate_write(const struct nc_rdma_immediate *value)
 {
     const uint32_t *returned = value->returned;
@@ -39,7 +39,7 @@ static inline uint32_t nc_rdma_immediate_write(const struct nc_rdma_immediate *v
     return kind << 30 | a << 20 | b << 10 | c;
 }
 
-/* 0 where the bits that the kind does not use are not zero. */
+/* Decode an immediate value; returns 0 if unused bits are set. */
 static inline int nc_rdma_immediate_read(uint32_t bits, struct nc_rdma_immediate *ret_value)
 {
     uint32_t kind = bits >> 30;

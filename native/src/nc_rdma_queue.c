@@ -9,8 +9,8 @@
 #include "nc_rdma_immediate.h"
 #include "nc_rdma_private.h"
 
-/* Completions taken at once: enough to make the call's cost small, little enough for the stack. */
-#define BATCH 32u
+/* Completions per call: amortises the call and fits on the stack. */
+#define BATCH_ENTRIES 32u
 
 static const char *status_text(int status)
 {
@@ -19,15 +19,15 @@ static const char *status_text(int status)
         [IBV_WC_LOC_QP_OP_ERR] = "local queue pair operation error",
         [IBV_WC_LOC_EEC_OP_ERR] = "local end-to-end context operation error",
         [IBV_WC_LOC_PROT_ERR] =
-            "local protection error, the slab is not registered as it should be",
+            "local protection error, the slab is not registered correctly",
         [IBV_WC_WR_FLUSH_ERR] = "request flushed, the queue pair is in the error state",
         [IBV_WC_MW_BIND_ERR] = "memory window bind error",
         [IBV_WC_BAD_RESP_ERR] = "bad response from the peer's device",
-        [IBV_WC_LOC_ACCESS_ERR] = "local access error, the peer wrote where it may not",
-        [IBV_WC_REM_INV_REQ_ERR] = "the peer's device calls the request invalid",
-        [IBV_WC_REM_ACCESS_ERR] = "remote access error, the peer's slots may not be written",
+        [IBV_WC_LOC_ACCESS_ERR] = "local access error, the peer wrote outside the permitted region",
+        [IBV_WC_REM_INV_REQ_ERR] = "the peer's device rejected the request as invalid",
+        [IBV_WC_REM_ACCESS_ERR] = "remote access error, the peer's slots are not writable",
         [IBV_WC_REM_OP_ERR] = "remote operation error",
-        [IBV_WC_RETRY_EXC_ERR] = "transport retries exceeded, the peer does not answer",
+        [IBV_WC_RETRY_EXC_ERR] = "transport retries exceeded, the peer is not responding",
         [IBV_WC_RNR_RETRY_EXC_ERR] =
             "receiver-not-ready retries exceeded, the peer posted too few receives",
         [IBV_WC_LOC_RDD_VIOL_ERR] = "local domain violation",
@@ -44,8 +44,8 @@ static const char *status_text(int status)
     return status > 0 && (size_t)status < count ? texts[status] : "unknown status";
 }
 
-/* Gives the reason of the failure that ended the channel. */
-static int failure_of(const struct nc_rdma_channel *channel, struct nc_err *err)
+/* Return the error that ended the channel. */
+static int get_failure(const struct nc_rdma_channel *channel, struct nc_err *err)
 {
     if (err != NULL)
         *err = channel->failure;
@@ -54,15 +54,15 @@ static int failure_of(const struct nc_rdma_channel *channel, struct nc_err *err)
 
 #define FAIL(channel, err, code, os_errno, ...)                                                    \
     ((channel)->failed = 1, (channel)->failed_by_flush = 0,                                        \
-     (void)nc_err_set(&(channel)->failure, code, os_errno, __VA_ARGS__), failure_of(channel, err))
+     (void)nc_err_set(&(channel)->failure, code, os_errno, __VA_ARGS__), get_failure(channel, err))
 
 int nc_rdma_receive_more(struct nc_rdma_channel *channel, uint32_t count, struct nc_err *err)
 {
-    struct ibv_recv_wr requests[BATCH];
+    struct ibv_recv_wr requests[BATCH_ENTRIES];
 
     memset(requests, 0, sizeof requests);
     while (count > 0) {
-        uint32_t some = count < BATCH ? count : BATCH;
+        uint32_t some = count < BATCH_ENTRIES ? count : BATCH_ENTRIES;
         struct ibv_recv_wr *bad = NULL;
         int failure;
 
@@ -79,8 +79,8 @@ int nc_rdma_receive_more(struct nc_rdma_channel *channel, uint32_t count, struct
     return NC_ERR_OK;
 }
 
-/* Without an immediate value the other side does not hear of the write. */
-static int post(struct nc_rdma_channel *channel, uint64_t id, struct ibv_sge *piece,
+/* Post an RDMA write. Without an immediate value, the peer is not notified. */
+static int post_write(struct nc_rdma_channel *channel, uint64_t id, struct ibv_sge *piece,
                 uint32_t remote_slot, const struct nc_rdma_immediate *immediate, struct nc_err *err)
 {
     struct ibv_send_wr request = {
@@ -90,7 +90,7 @@ static int post(struct nc_rdma_channel *channel, uint64_t id, struct ibv_sge *pi
         .opcode = immediate != NULL ? IBV_WR_RDMA_WRITE_WITH_IMM : IBV_WR_RDMA_WRITE,
         .send_flags = IBV_SEND_SIGNALED,
         .imm_data = immediate != NULL ? htobe32(nc_rdma_immediate_write(immediate)) : 0,
-        /* A write without bytes needs no valid place, but this one is valid anyhow. */
+        /* An empty write needs no valid address, but gets one anyway. */
         .wr = {.rdma = {.remote_addr = channel->peer.address +
                                        (uint64_t)remote_slot * channel->peer.slot_bytes,
                         .rkey = channel->peer.rkey}},
@@ -104,11 +104,11 @@ static int post(struct nc_rdma_channel *channel, uint64_t id, struct ibv_sge *pi
     return NC_ERR_OK;
 }
 
-/* Takes at most `most` owed credits into *immediate. */
-static void take_returns(struct nc_rdma_channel *channel, uint32_t most,
+/* Move owed credits into *immediate, up to `max`. */
+static void take_owed_credits(struct nc_rdma_channel *channel, uint32_t max,
                          struct nc_rdma_immediate *immediate)
 {
-    while (immediate->count < most && channel->returns.count > 0) {
+    while (immediate->count < max && channel->returns.count > 0) {
         uint16_t slot = channel->returns.slots[--channel->returns.count];
 
         channel->receive[slot] = NC_RDMA_PEERS;
@@ -116,16 +116,16 @@ static void take_returns(struct nc_rdma_channel *channel, uint32_t most,
     }
 }
 
-/* Pays every owed credit, as far as the send queue has room; the rest goes with a later message or
- * when a completion made room. */
+/* Return owed credits to the peer while the send queue has room; the rest follow with a later
+ * message or completion. */
 static int return_credits(struct nc_rdma_channel *channel, struct nc_err *err)
 {
     while (channel->returns.count > 0 && channel->credit_writes < channel->slots) {
         struct nc_rdma_immediate immediate = {0};
         int code;
 
-        take_returns(channel, 3, &immediate);
-        code = post(channel, NC_RDMA_WR_CREDIT, NULL, 0, &immediate, err);
+        take_owed_credits(channel, 3, &immediate);
+        code = post_write(channel, NC_RDMA_WR_CREDIT, NULL, 0, &immediate, err);
         if (code != NC_ERR_OK)
             return code;
         channel->credit_writes++;
@@ -133,9 +133,8 @@ static int return_credits(struct nc_rdma_channel *channel, struct nc_err *err)
     return NC_ERR_OK;
 }
 
-/* A write without bytes, notice or receive: all it does is to be acknowledged, or not. While
- * another one is outstanding, that one finds out. */
-static int probe(struct nc_rdma_channel *channel, struct nc_err *err)
+/* Send an empty write to test that the peer acknowledges it, unless another write is in flight. */
+static int send_keepalive(struct nc_rdma_channel *channel, struct nc_err *err)
 {
     uint32_t posted = channel->slots - channel->idle.count - channel->acquired;
     uint64_t expirations;
@@ -144,10 +143,10 @@ static int probe(struct nc_rdma_channel *channel, struct nc_err *err)
     if (posted > 0 || channel->credit_writes > 0 || channel->probing)
         return NC_ERR_OK;
     channel->probing = 1;
-    return post(channel, NC_RDMA_WR_PROBE, NULL, 0, NULL, err);
+    return post_write(channel, NC_RDMA_WR_PROBE, NULL, 0, NULL, err);
 }
 
-static int has_room(const struct nc_rdma_channel *channel)
+static int can_send(const struct nc_rdma_channel *channel)
 {
     return !channel->failed && channel->idle.count > 0 &&
            channel->credits.count > channel->acquired;
@@ -157,7 +156,7 @@ uint8_t *nc_rdma_channel_acquire(struct nc_rdma_channel *channel, uint32_t *ret_
 {
     uint16_t slot;
 
-    if (!has_room(channel))
+    if (!can_send(channel))
         return NULL;
     slot = channel->idle.slots[--channel->idle.count];
     channel->transmit[slot] = NC_RDMA_ACQUIRED;
@@ -187,30 +186,30 @@ int nc_rdma_channel_post(struct nc_rdma_channel *channel, uint32_t slot, uint32_
     struct ibv_sge piece;
 
     if (channel->failed)
-        return failure_of(channel, err);
+        return get_failure(channel, err);
     if (slot >= channel->slots || channel->transmit[slot] != NC_RDMA_ACQUIRED)
         return nc_err_set(err, NC_ERR_INVALID, 0, "transmit slot %u was not acquired", slot);
     if (size == 0 || size > channel->slot_bytes)
-        return nc_err_set(err, NC_ERR_INVALID, 0, "a message of %u bytes in a slot of %u", size,
+        return nc_err_set(err, NC_ERR_INVALID, 0, "invalid message size %u for a %u-byte slot", size,
                           channel->slot_bytes);
     piece = (struct ibv_sge){
         .addr = (uint64_t)(uintptr_t)channel->transmit_slab + (uint64_t)slot * channel->slot_bytes,
         .length = size,
         .lkey = channel->transmit_mr->lkey,
     };
-    /* acquire made sure that there is one. */
+    /* acquire reserved a credit. */
     immediate.message = channel->credits.slots[--channel->credits.count];
     channel->lent[immediate.message] = 1;
     channel->acquired--;
     channel->transmit[slot] = NC_RDMA_POSTED;
-    take_returns(channel, 2, &immediate);
-    return post(channel, NC_RDMA_WR_MESSAGE | slot, &piece, immediate.message, &immediate, err);
+    take_owed_credits(channel, 2, &immediate);
+    return post_write(channel, NC_RDMA_WR_MESSAGE | slot, &piece, immediate.message, &immediate, err);
 }
 
 int nc_rdma_channel_release(struct nc_rdma_channel *channel, uint32_t slot, struct nc_err *err)
 {
     if (channel->failed)
-        return failure_of(channel, err);
+        return get_failure(channel, err);
     if (slot >= channel->slots || channel->receive[slot] != NC_RDMA_HELD)
         return nc_err_set(err, NC_ERR_INVALID, 0, "receive slot %u holds no message", slot);
     channel->receive[slot] = NC_RDMA_RETURNING;
@@ -220,7 +219,7 @@ int nc_rdma_channel_release(struct nc_rdma_channel *channel, uint32_t slot, stru
     return NC_ERR_OK;
 }
 
-static void sent(struct nc_rdma_channel *channel, uint64_t id)
+static void complete_send(struct nc_rdma_channel *channel, uint64_t id)
 {
     uint32_t slot = (uint32_t)id;
 
@@ -236,8 +235,8 @@ static void sent(struct nc_rdma_channel *channel, uint64_t id)
     channel->idle.slots[channel->idle.count++] = (uint16_t)slot;
 }
 
-/* The peer's device is trusted to say what was written, the peer is not. */
-static int received(struct nc_rdma_channel *channel, const struct ibv_wc *completion,
+/* Validate a receive completion and extract its credits and message. The peer is untrusted. */
+static int complete_receive(struct nc_rdma_channel *channel, const struct ibv_wc *completion,
                     struct nc_rdma_message *ret_message, int *ret_has_message, struct nc_err *err)
 {
     struct nc_rdma_immediate immediate;
@@ -245,13 +244,13 @@ static int received(struct nc_rdma_channel *channel, const struct ibv_wc *comple
     if (completion->opcode != IBV_WC_RECV_RDMA_WITH_IMM ||
         !(completion->wc_flags & IBV_WC_WITH_IMM) ||
         !nc_rdma_immediate_read(be32toh(completion->imm_data), &immediate))
-        return FAIL(channel, err, NC_ERR_PROTOCOL, 0, "the peer sent something else than a write");
+        return FAIL(channel, err, NC_ERR_PROTOCOL, 0, "invalid RDMA write from the peer");
     for (uint32_t i = 0; i < immediate.count; i++) {
         uint32_t slot = immediate.returned[i];
 
         if (slot >= channel->peer.slots || !channel->lent[slot])
             return FAIL(channel, err, NC_ERR_PROTOCOL, 0,
-                        "the peer returned slot %u, which holds nothing of ours", slot);
+                        "the peer returned slot %u, which was not in use", slot);
         channel->lent[slot] = 0;
         channel->credits.slots[channel->credits.count++] = (uint16_t)slot;
     }
@@ -259,9 +258,9 @@ static int received(struct nc_rdma_channel *channel, const struct ibv_wc *comple
         return NC_ERR_OK;
     if (immediate.message >= channel->slots || channel->receive[immediate.message] != NC_RDMA_PEERS)
         return FAIL(channel, err, NC_ERR_PROTOCOL, 0,
-                    "the peer wrote into slot %u, which was not its to write", immediate.message);
+                    "the peer wrote into slot %u, for which it had no credit", immediate.message);
     if (completion->byte_len == 0 || completion->byte_len > channel->slot_bytes)
-        return FAIL(channel, err, NC_ERR_PROTOCOL, 0, "the peer wrote %u bytes into a slot of %u",
+        return FAIL(channel, err, NC_ERR_PROTOCOL, 0, "the peer wrote %u bytes into a %u-byte slot",
                     completion->byte_len, channel->slot_bytes);
     channel->receive[immediate.message] = NC_RDMA_HELD;
     *ret_message = (struct nc_rdma_message){
@@ -273,9 +272,9 @@ static int received(struct nc_rdma_channel *channel, const struct ibv_wc *comple
     return NC_ERR_OK;
 }
 
-/* The first status says why; what comes after it is flushed. But the two queues fail separately,
- * and where a flushed request is seen first, the reason may still follow. */
-static void note_status(struct nc_rdma_channel *channel, const struct ibv_wc *completion)
+/* Record a failed completion as the channel's error. The two queues fail separately, so a flush
+ * error may arrive first; the root cause then replaces it. */
+static void record_failure(struct nc_rdma_channel *channel, const struct ibv_wc *completion)
 {
     if (channel->failed && !channel->failed_by_flush)
         return;
@@ -285,29 +284,29 @@ static void note_status(struct nc_rdma_channel *channel, const struct ibv_wc *co
     channel->failed_by_flush = completion->status == IBV_WC_WR_FLUSH_ERR;
 }
 
-static void look_for_status(struct nc_rdma_channel *channel)
+static void poll_failure_cause(struct nc_rdma_channel *channel)
 {
-    struct ibv_wc completions[BATCH];
+    struct ibv_wc completions[BATCH_ENTRIES];
     int count;
 
     do {
-        count = channel->cq->context->ops.poll_cq(channel->cq, (int)BATCH, completions);
+        count = channel->cq->context->ops.poll_cq(channel->cq, (int)BATCH_ENTRIES, completions);
         for (int i = 0; i < count; i++) {
             if (completions[i].status != IBV_WC_SUCCESS)
-                note_status(channel, &completions[i]);
+                record_failure(channel, &completions[i]);
         }
     } while (count > 0 && channel->failed_by_flush);
 }
 
-/* One batch of completions. *ret_taken: how many there were. */
-static int take(struct nc_rdma_channel *channel, struct nc_rdma_message *ret_messages,
+/* Process one batch of completions; *ret_taken is their number. */
+static int poll_completions(struct nc_rdma_channel *channel, struct nc_rdma_message *ret_messages,
                 size_t capacity, size_t *count, int *ret_taken, struct nc_err *err)
 {
-    struct ibv_wc completions[BATCH];
-    size_t most = capacity < BATCH ? capacity : BATCH;
+    struct ibv_wc completions[BATCH_ENTRIES];
+    size_t max = capacity < BATCH_ENTRIES ? capacity : BATCH_ENTRIES;
     uint32_t receives = 0;
 
-    *ret_taken = channel->cq->context->ops.poll_cq(channel->cq, (int)most, completions);
+    *ret_taken = channel->cq->context->ops.poll_cq(channel->cq, (int)max, completions);
     if (*ret_taken < 0)
         return FAIL(channel, err, NC_ERR_SYSTEM, 0, "ibv_poll_cq failed on %s",
                     channel->rdma->device.name);
@@ -316,12 +315,12 @@ static int take(struct nc_rdma_channel *channel, struct nc_rdma_message *ret_mes
         int has_message = 0;
 
         if (completion->status != IBV_WC_SUCCESS) {
-            note_status(channel, completion);
+            record_failure(channel, completion);
         } else if ((completion->wr_id & NC_RDMA_WR_KIND) != NC_RDMA_WR_RECEIVE) {
-            sent(channel, completion->wr_id);
+            complete_send(channel, completion->wr_id);
         } else if (!channel->failed) {
             receives++;
-            if (received(channel, completion, &ret_messages[*count], &has_message, err) ==
+            if (complete_receive(channel, completion, &ret_messages[*count], &has_message, err) ==
                     NC_ERR_OK &&
                 has_message)
                 ++*count;
@@ -329,15 +328,14 @@ static int take(struct nc_rdma_channel *channel, struct nc_rdma_message *ret_mes
     }
     if (channel->failed) {
         if (channel->failed_by_flush)
-            look_for_status(channel);
-        return failure_of(channel, err);
+            poll_failure_cause(channel);
+        return get_failure(channel, err);
     }
-    /* Before the credits just received can be used, and before those of the messages just received
-     * can be returned: so there is a receive for each write that may come. */
+    /* Repost before any new credit is used or returned, so that every write finds a receive. */
     return nc_rdma_receive_more(channel, receives, err);
 }
 
-static int take_events(struct nc_rdma_channel *channel, struct nc_err *err)
+static int ack_cq_events_pending(struct nc_rdma_channel *channel, struct nc_err *err)
 {
     const struct nc_rdma *rdma = channel->rdma;
     struct ibv_cq *cq = NULL;
@@ -356,11 +354,11 @@ static int take_events(struct nc_rdma_channel *channel, struct nc_err *err)
     return NC_ERR_OK;
 }
 
-/* Called when the completion queue was found empty. *ret_again: it was armed just now, and what
- * came before that raises no event, so it has to be looked at once more. */
-static int rearm(struct nc_rdma_channel *channel, int *ret_again, struct nc_err *err)
+/* Handle pending events and re-arm the empty completion queue. *ret_again: it was just armed, so
+ * poll once more, since earlier completions raise no event. */
+static int rearm_cq(struct nc_rdma_channel *channel, int *ret_again, struct nc_err *err)
 {
-    struct epoll_event ready[6]; /* all there are */
+    struct epoll_event ready[6]; /* one per fd in the set */
     int count = epoll_wait(channel->epoll_fd, ready, 6, 0);
     enum nc_rdma_loss loss = NC_RDMA_PRESENT;
     int failure;
@@ -370,9 +368,9 @@ static int rearm(struct nc_rdma_channel *channel, int *ret_again, struct nc_err 
         int code = NC_ERR_OK;
 
         if (ready[i].data.fd == channel->events->fd)
-            code = take_events(channel, err);
+            code = ack_cq_events_pending(channel, err);
         else if (ready[i].data.fd == channel->timer_fd)
-            code = probe(channel, err);
+            code = send_keepalive(channel, err);
         else if (ready[i].data.fd != channel->more_fd)
             loss = nc_rdma_watch(channel->rdma);
         if (code != NC_ERR_OK)
@@ -393,14 +391,14 @@ static int rearm(struct nc_rdma_channel *channel, int *ret_again, struct nc_err 
     return NC_ERR_OK;
 }
 
-static int drain(struct nc_rdma_channel *channel, struct nc_rdma_message *ret_messages,
+static int drain_completions(struct nc_rdma_channel *channel, struct nc_rdma_message *ret_messages,
                  size_t capacity, size_t *count, struct nc_err *err)
 {
     int again = 1;
 
     while (again && *count < capacity) {
         int taken = 0;
-        int code = take(channel, ret_messages, capacity - *count, count, &taken, err);
+        int code = poll_completions(channel, ret_messages, capacity - *count, count, &taken, err);
 
         if (code != NC_ERR_OK)
             return code;
@@ -408,7 +406,7 @@ static int drain(struct nc_rdma_channel *channel, struct nc_rdma_message *ret_me
             continue;
         code = return_credits(channel, err);
         if (code == NC_ERR_OK)
-            code = rearm(channel, &again, err);
+            code = rearm_cq(channel, &again, err);
         if (code != NC_ERR_OK)
             return code;
     }
@@ -424,15 +422,15 @@ int nc_rdma_channel_poll(struct nc_rdma_channel *channel, struct nc_rdma_message
     *ret_count = 0;
     *ret_room = 0;
     if (channel->failed)
-        return failure_of(channel, err);
+        return get_failure(channel, err);
     if (capacity == 0)
-        return nc_err_set(err, NC_ERR_INVALID, 0, "no room for a message");
+        return nc_err_set(err, NC_ERR_INVALID, 0, "message capacity must not be 0");
     if (channel->more) {
         (void)!read(channel->more_fd, &word, sizeof word);
         channel->more = 0;
     }
-    code = drain(channel, ret_messages, capacity, ret_count, err);
-    /* Messages that came before the failure are good; the next call reports it. */
+    code = drain_completions(channel, ret_messages, capacity, ret_count, err);
+    /* Deliver the messages received before the failure; the next call reports it. */
     if (code != NC_ERR_OK && *ret_count == 0)
         return code;
     if (code != NC_ERR_OK || *ret_count == capacity) {
@@ -440,6 +438,6 @@ int nc_rdma_channel_poll(struct nc_rdma_channel *channel, struct nc_rdma_message
         channel->more = 1;
         (void)!write(channel->more_fd, &word, sizeof word);
     }
-    *ret_room = has_room(channel);
+    *ret_room = can_send(channel);
     return NC_ERR_OK;
 }

@@ -16,7 +16,7 @@ static const char *const paths[] = {
     [NC_TCP_DEFAULT] = "/proc/sys/net/ipv4/tcp_congestion_control",
 };
 
-static enum nc_err_code code_of(int os_errno)
+static enum nc_err_code errno_to_code(int os_errno)
 {
     switch (os_errno) {
     case ENOENT:
@@ -42,13 +42,13 @@ int nc_tcp_list(int which, char *ret_text, size_t size, struct nc_err *err)
     int fd;
 
     if (which < 0 || (size_t)which >= sizeof paths / sizeof paths[0] || size == 0)
-        return nc_err_set(err, NC_ERR_INVALID, 0, "no such list");
+        return nc_err_set(err, NC_ERR_INVALID, 0, "unknown congestion control list");
     fd = open(paths[which], O_RDONLY | O_CLOEXEC);
     if (fd < 0) {
         int saved = errno;
 
         /* A kernel without IPv4, or a container that hides /proc/sys. */
-        return nc_err_set(err, saved == ENOENT ? NC_ERR_UNAVAILABLE : code_of(saved), saved,
+        return nc_err_set(err, saved == ENOENT ? NC_ERR_UNAVAILABLE : errno_to_code(saved), saved,
                           "cannot open %s", paths[which]);
     }
     for (;;) {
@@ -60,14 +60,14 @@ int nc_tcp_list(int which, char *ret_text, size_t size, struct nc_err *err)
             int saved = errno;
 
             close(fd);
-            return nc_err_set(err, code_of(saved), saved, "cannot read %s", paths[which]);
+            return nc_err_set(err, errno_to_code(saved), saved, "cannot read %s", paths[which]);
         }
         if (count == 0)
             break;
         used += (size_t)count;
         if (used == size) {
             close(fd);
-            return nc_err_set(err, NC_ERR_LIMIT, 0, "%s holds more than %zu bytes", paths[which],
+            return nc_err_set(err, NC_ERR_LIMIT, 0, "%s is longer than %zu bytes", paths[which],
                               size - 1);
         }
     }
@@ -87,11 +87,11 @@ int nc_tcp_get(int fd, char *ret_name, size_t size, struct nc_err *err)
     if (getsockopt(fd, IPPROTO_TCP, TCP_CONGESTION, name, &length) < 0) {
         int saved = errno;
 
-        return nc_err_set(err, code_of(saved), saved, "cannot read TCP_CONGESTION");
+        return nc_err_set(err, errno_to_code(saved), saved, "cannot read TCP_CONGESTION");
     }
     used = strnlen(name, sizeof name);
     if (used >= size)
-        return nc_err_set(err, NC_ERR_LIMIT, 0, "name needs %zu bytes", used + 1);
+        return nc_err_set(err, NC_ERR_LIMIT, 0, "congestion control name needs %zu bytes", used + 1);
     memcpy(ret_name, name, used);
     ret_name[used] = '\0';
     return NC_ERR_OK;
@@ -104,19 +104,19 @@ int nc_tcp_set(int fd, const char *name, struct nc_err *err)
     int code;
 
     if (length == 0 || length == NC_TCP_NAME_BYTES)
-        return nc_err_set(err, NC_ERR_INVALID, 0, "a name has 1 to %d characters",
+        return nc_err_set(err, NC_ERR_INVALID, 0, "congestion control name must have 1 to %d characters",
                           NC_TCP_NAME_BYTES - 1);
     if (setsockopt(fd, IPPROTO_TCP, TCP_CONGESTION, name, (socklen_t)length) < 0) {
         int saved = errno;
 
-        return nc_err_set(err, code_of(saved), saved, "cannot choose %s", name);
+        return nc_err_set(err, errno_to_code(saved), saved, "cannot set congestion control %s", name);
     }
-    /* Read back: a BPF program may have answered the call without changing the socket. */
+    /* Read back: a BPF program may have intercepted the call without changing the socket. */
     code = nc_tcp_get(fd, chosen, sizeof chosen, err);
     if (code != NC_ERR_OK)
         return code;
     if (strncmp(chosen, name, sizeof chosen) != 0)
-        return nc_err_set(err, NC_ERR_DENIED, 0, "chose %s but the socket uses %s", name, chosen);
+        return nc_err_set(err, NC_ERR_DENIED, 0, "set congestion control %s but the socket uses %s", name, chosen);
     return NC_ERR_OK;
 }
 
@@ -128,7 +128,7 @@ int nc_tcp_probe(const char *name, struct nc_err *err)
     if (fd < 0) {
         int saved = errno;
 
-        return nc_err_set(err, code_of(saved), saved, "cannot open a socket");
+        return nc_err_set(err, errno_to_code(saved), saved, "cannot open a socket");
     }
     code = nc_tcp_set(fd, name, err);
     close(fd);
@@ -140,12 +140,12 @@ int nc_tcp_info(int fd, struct nc_tcp_info *ret_info, struct nc_err *err)
     struct tcp_info info;
     socklen_t size = sizeof info;
 
-    /* An older kernel fills less and says how much: what it does not know stays zero. */
+    /* An older kernel fills fewer fields; the rest stay zero. */
     memset(&info, 0, sizeof info);
     if (getsockopt(fd, IPPROTO_TCP, TCP_INFO, &info, &size) < 0) {
         int saved = errno;
 
-        return nc_err_set(err, code_of(saved), saved, "cannot read TCP_INFO");
+        return nc_err_set(err, errno_to_code(saved), saved, "cannot read TCP_INFO");
     }
     *ret_info = (struct nc_tcp_info){
         .rtt_us = info.tcpi_rtt,

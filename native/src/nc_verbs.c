@@ -20,7 +20,7 @@ int nc_verbs_load(void *library, const char *symbol, const char *version, void *
     void *address = dlvsym(library, symbol, version);
 
     if (address == NULL)
-        return nc_err_set(err, NC_ERR_UNAVAILABLE, 0, "libibverbs has no %s@%s", symbol, version);
+        return nc_err_set(err, NC_ERR_UNAVAILABLE, 0, "libibverbs lacks symbol %s@%s", symbol, version);
     memcpy(ret_function, &address, sizeof address);
     return NC_ERR_OK;
 }
@@ -52,7 +52,7 @@ int nc_verbs_open(const char *soname, struct nc_verbs **ret_verbs, struct nc_err
 
     *ret_verbs = NULL;
     if (verbs == NULL)
-        return nc_err_set(err, NC_ERR_MEMORY, ENOMEM, "no memory for the device list");
+        return nc_err_set(err, NC_ERR_MEMORY, ENOMEM, "out of memory for the RDMA device list");
     /* NODELETE: providers register with the library and may keep threads; unmapping it under
      * them is not worth the address space. */
     verbs->library =
@@ -61,7 +61,7 @@ int nc_verbs_open(const char *soname, struct nc_verbs **ret_verbs, struct nc_err
         const char *reason = dlerror();
 
         code = nc_err_set(err, NC_ERR_UNAVAILABLE, 0, "%s",
-                          reason != NULL ? reason : "libibverbs cannot be loaded");
+                          reason != NULL ? reason : "cannot load libibverbs");
         goto fail;
     }
 #define X(name, type, parameters)                                                                  \
@@ -116,11 +116,11 @@ int nc_verbs_device(const struct nc_verbs *verbs, size_t index, struct nc_verbs_
 
     memset(ret_device, 0, sizeof *ret_device);
     if (index >= verbs->count)
-        return nc_err_set(err, NC_ERR_INVALID, 0, "device %zu of %zu", index, verbs->count);
+        return nc_err_set(err, NC_ERR_INVALID, 0, "invalid RDMA device index %zu (count %zu)", index, verbs->count);
     device = verbs->devices[index];
     name = verbs->get_device_name(device);
     if (name == NULL)
-        return nc_err_set(err, NC_ERR_SYSTEM, 0, "device %zu has no name", index);
+        return nc_err_set(err, NC_ERR_SYSTEM, 0, "RDMA device %zu has no name", index);
     (void)snprintf(ret_device->name, sizeof ret_device->name, "%s", name);
     (void)snprintf(ret_device->sysfs_path, sizeof ret_device->sysfs_path, "%.*s",
                    (int)sizeof device->ibdev_path, device->ibdev_path);
@@ -219,7 +219,7 @@ int nc_verbs_ports(const struct nc_verbs *verbs, size_t index, struct nc_verbs_p
 
     *ret_count = 0;
     if (index >= verbs->count)
-        return nc_err_set(err, NC_ERR_INVALID, 0, "device %zu of %zu", index, verbs->count);
+        return nc_err_set(err, NC_ERR_INVALID, 0, "invalid RDMA device index %zu (count %zu)", index, verbs->count);
     errno = 0;
     context = verbs->open_device(verbs->devices[index]);
     if (context == NULL) {
