@@ -16,9 +16,8 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-/* Above all numbers that a child is given, so that none is overwritten before it is in its place.
- */
-enum { OUT_OF_THE_WAY = 64 };
+/* Above all of a child's target fds, so that dup2 overwrites no source. */
+enum { MIN_TEMPORARY_FD = 64 };
 
 struct child *child_find(const char *id)
 {
@@ -28,7 +27,7 @@ struct child *child_find(const char *id)
     return NULL;
 }
 
-static uint64_t start_time(pid_t pid)
+static uint64_t read_start_time(pid_t pid)
 {
     char path[64], text[1024];
     const char *field;
@@ -42,21 +41,21 @@ static uint64_t start_time(pid_t pid)
     size = read(file, text, sizeof text - 1);
     (void)close(file);
     text[size > 0 ? size : 0] = '\0';
-    /* The name, in parentheses, may hold anything: 20 fields after its end is the 22nd. */
+    /* The parenthesised name may contain anything; field 22 is the 20th after it. */
     field = strrchr(text, ')');
     for (int i = 0; field != NULL && i < 20; i++)
         field = strchr(field + 1, ' ');
     return field == NULL ? 0 : strtoull(field, NULL, 10);
 }
 
-static int memory_create(const char *id, uint64_t size)
+static int create_guest_ram(const char *id, uint64_t size)
 {
     char name[ID_SIZE + 8];
     int memory;
 
     (void)snprintf(name, sizeof name, "guest-%s", id);
     memory = memfd_create(name, MFD_CLOEXEC | MFD_ALLOW_SEALING);
-    /* Sealed, so that a guest that took over its QEMU cannot cut what the node has mapped too. */
+    /* Sealed, so that a compromised QEMU cannot truncate memory that the node also maps. */
     if (memory >= 0 &&
         (ftruncate(memory, (off_t)size) != 0 ||
          fcntl(memory, F_ADD_SEALS, F_SEAL_SHRINK | F_SEAL_GROW | F_SEAL_SEAL) != 0)) {
@@ -66,7 +65,7 @@ static int memory_create(const char *id, uint64_t size)
     return memory;
 }
 
-static noreturn void fail(int report, const char *what, const char *name)
+static noreturn void report_and_exit(int report, const char *what, const char *name)
 {
     char text[MAX_TEXT];
     int size = snprintf(text, sizeof text, "cannot %s %.300s: %s", what, name, strerror(errno));
@@ -75,8 +74,8 @@ static noreturn void fail(int report, const char *what, const char *name)
     _exit(127);
 }
 
-/* 0 /dev/null, 1 and 2 the log, 3 the guest's memory, 4 and above what else was passed. */
-static void arrange(const struct launch *launch, int memory, int *report)
+/* Set up the child's fds: 0 /dev/null, 1 and 2 the log, 3 guest RAM, 4 and up other passed fds. */
+static void setup_child_fds(const struct launch *launch, int memory, int *report)
 {
     int from[3 + 1 + MAX_PASSED], count = 0;
     int null = open("/dev/null", O_RDWR | O_CLOEXEC);
@@ -88,19 +87,19 @@ static void arrange(const struct launch *launch, int memory, int *report)
     from[count++] = memory >= 0 ? memory : null;
     for (size_t i = 1; i < launch->passed_count; i++)
         from[count++] = launch->passed[i];
-    *report = fcntl(*report, F_DUPFD_CLOEXEC, OUT_OF_THE_WAY);
+    *report = fcntl(*report, F_DUPFD_CLOEXEC, MIN_TEMPORARY_FD);
     for (int i = 0; i < count; i++)
-        from[i] = fcntl(from[i], F_DUPFD_CLOEXEC, OUT_OF_THE_WAY);
-    /* Everything else is closed by the exec: the launcher marks all of its own so. */
+        from[i] = fcntl(from[i], F_DUPFD_CLOEXEC, MIN_TEMPORARY_FD);
+    /* All other fds are close-on-exec. */
     for (int i = 0; i < count; i++)
         if (dup2(from[i], i) != i)
-            fail(*report, "pass", "descriptors");
+            report_and_exit(*report, "pass", "descriptors");
 }
 
-/* What the launcher was spared by the kernel is not for what it starts. */
-static void be_ordinary(void)
+/* Reset the OOM score, signals, session, umask and core limit inherited from the launcher. */
+static void reset_process_state(void)
 {
-    const struct rlimit no_core = {0, 0}; /* It would hold the guest's memory. */
+    const struct rlimit no_core = {0, 0}; /* A core dump would contain guest RAM. */
     int file = open("/proc/self/oom_score_adj", O_WRONLY | O_CLOEXEC);
     sigset_t none;
 
@@ -117,41 +116,41 @@ static void be_ordinary(void)
     (void)setrlimit(RLIMIT_CORE, &no_core);
 }
 
-/* Called last: another identity undoes it. */
-static void die_with(pid_t parent)
+/* Have the kernel kill this process when its parent exits. Call last: a uid change clears it. */
+static void die_with_parent(pid_t parent)
 {
     (void)prctl(PR_SET_PDEATHSIG, SIGKILL);
     if (getppid() != parent)
         (void)raise(SIGKILL);
 }
 
-static noreturn void run(const struct launch *launch, pid_t parent, int memory, int report)
+static noreturn void exec_child(const struct launch *launch, pid_t parent, int memory, int report)
 {
     static char path[] = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
     static char language[] = "LANG=C.UTF-8";
     static char *const environment[] = {path, language, NULL};
     const struct identity *identity = &launcher.identity;
-    const char *wrong;
+    const char *failed_path;
     int ruleset;
 
     group_enter(launch->id);
-    be_ordinary();
-    arrange(launch, memory, &report);
+    reset_process_state();
+    setup_child_fds(launch, memory, &report);
     if (chdir(launch->directory) != 0)
-        fail(report, "enter", launch->directory);
-    ruleset = confine_prepare(launch, &wrong);
-    if (wrong != NULL)
-        fail(report, "allow the use of", wrong);
+        report_and_exit(report, "enter", launch->directory);
+    ruleset = confine_prepare(launch, &failed_path);
+    if (failed_path != NULL)
+        report_and_exit(report, "allow access to", failed_path);
     if (identity->change && (setgroups((size_t)identity->groups_count, identity->groups) != 0 ||
                              setresgid(identity->gid, identity->gid, identity->gid) != 0 ||
                              setresuid(identity->uid, identity->uid, identity->uid) != 0))
-        fail(report, "become", "the user of --user");
+        report_and_exit(report, "switch to", "the user given by --user");
     if (!confine(ruleset))
-        fail(report, "confine", launch->argv[0]);
+        report_and_exit(report, "sandbox", launch->argv[0]);
     if (launch->bound)
-        die_with(parent);
+        die_with_parent(parent);
     (void)execvpe(launch->argv[0], launch->argv, environment);
-    fail(report, "run", launch->argv[0]);
+    report_and_exit(report, "run", launch->argv[0]);
 }
 
 struct child *child_start(const struct launch *launch, char text[static MAX_TEXT])
@@ -162,15 +161,15 @@ struct child *child_start(const struct launch *launch, char text[static MAX_TEXT
     bool limited;
 
     if (launcher.children_count == MAX_CHILDREN) {
-        (void)snprintf(text, MAX_TEXT, "%d processes are all it keeps", MAX_CHILDREN);
+        (void)snprintf(text, MAX_TEXT, "the launcher's limit of %d processes is reached", MAX_CHILDREN);
         return NULL;
     }
-    if (launch->ram > 0 && (memory = memory_create(launch->id, launch->ram)) < 0) {
-        (void)snprintf(text, MAX_TEXT, "cannot make the guest's memory: %s", strerror(errno));
+    if (launch->ram > 0 && (memory = create_guest_ram(launch->id, launch->ram)) < 0) {
+        (void)snprintf(text, MAX_TEXT, "cannot allocate guest RAM: %s", strerror(errno));
         return NULL;
     }
     if (pipe2(report, O_CLOEXEC | O_NONBLOCK) != 0) {
-        (void)snprintf(text, MAX_TEXT, "cannot make a pipe: %s", strerror(errno));
+        (void)snprintf(text, MAX_TEXT, "cannot create a pipe: %s", strerror(errno));
         if (memory >= 0)
             (void)close(memory);
         return NULL;
@@ -178,7 +177,7 @@ struct child *child_start(const struct launch *launch, char text[static MAX_TEXT
     limited = group_create(launch);
     pid = fork();
     if (pid == 0)
-        run(launch, own, memory, report[1]);
+        exec_child(launch, own, memory, report[1]);
     (void)close(report[1]);
     if (pid < 0) {
         (void)snprintf(text, MAX_TEXT, "cannot start a process: %s", strerror(errno));
@@ -192,7 +191,7 @@ struct child *child_start(const struct launch *launch, char text[static MAX_TEXT
     *child = (struct child){
         .number = ++launcher.last_number,
         .pid = pid,
-        .started = start_time(pid),
+        .started = read_start_time(pid),
         .limited = limited,
         .memory = memory,
         .report = report[0],
@@ -214,7 +213,7 @@ bool child_settled(struct child *child, char text[static MAX_TEXT])
     if (size <= 0)
         return true;
     text[size] = '\0';
-    /* Its next step is its last: this does not wait for anything of anybody else's. */
+    /* The child exits right after reporting, so this wait is short. */
     if (!child->ended)
         (void)waitpid(child->pid, NULL, 0);
     child_remove(child);
@@ -227,9 +226,9 @@ static void *close_descriptor(void *descriptor)
     return NULL;
 }
 
-/* The last close frees a guest's memory page by page, which takes a minute for hundreds of GiB.
- * Requests and the watchdog's deadlines cannot wait for that. */
-static void memory_close(int memory)
+/* Close guest RAM, in a thread if large: the last close frees it page by page, which takes a minute
+ * for hundreds of GiB and must not delay requests or watchdog deadlines. */
+static void close_guest_ram(int memory)
 {
     const blkcnt_t quick_blocks = 64 * 1024 * 1024 / 512;
     struct stat status;
@@ -242,10 +241,10 @@ static void memory_close(int memory)
         (void)close(memory);
 }
 
-static void release(struct child *child)
+static void release_resources(struct child *child)
 {
     if (child->memory >= 0)
-        memory_close(child->memory);
+        close_guest_ram(child->memory);
     child->memory = -1;
     group_remove(child->id);
 }
@@ -254,7 +253,7 @@ void child_remove(struct child *child)
 {
     size_t after = (size_t)(&launcher.children[launcher.children_count] - (child + 1));
 
-    release(child);
+    release_resources(child);
     if (child->report >= 0)
         (void)close(child->report);
     memmove(child, child + 1, after * sizeof *child);
@@ -280,7 +279,7 @@ void children_reap(void)
                 continue;
             child->ended = true;
             child->status = status;
-            release(child);
+            release_resources(child);
             child_forget_output(child);
             break;
         }
@@ -307,9 +306,10 @@ bool orphan_signal(pid_t pid, uint64_t started, int number)
     if (pid == getpid() || (process = (int)syscall(SYS_pidfd_open, pid, 0U)) < 0)
         return false;
     (void)snprintf(path, sizeof path, "/proc/%d", (int)pid);
-    /* Only the user that QEMU runs as: a launcher run by root lends out nothing of root's. */
+    /* Only processes of QEMU's user: a root launcher must not signal root's processes for
+     * clients. */
     sent = user != 0 && stat(path, &status) == 0 && status.st_uid == user &&
-           start_time(pid) == started &&
+           read_start_time(pid) == started &&
            syscall(SYS_pidfd_send_signal, process, number, NULL, 0U) == 0;
     (void)close(process);
     return sent;

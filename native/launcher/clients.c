@@ -13,9 +13,8 @@
 #include <sys/un.h>
 #include <unistd.h>
 
-/* Held for life: two launchers that are started at once must not take the socket from each other.
- */
-static bool take_lock(const char *path)
+/* Lock the socket path for the launcher's lifetime, so that two launchers cannot race for it. */
+static bool lock_socket_path(const char *path)
 {
     char name[sizeof(struct sockaddr_un) + 8];
 
@@ -33,11 +32,11 @@ bool clients_listen(const char *path)
         return false;
     }
     (void)strcpy(address.sun_path, path);
-    if (!take_lock(path))
+    if (!lock_socket_path(path))
         return false;
     launcher.listener = socket(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
     (void)unlink(path);
-    /* Who may ask is decided by the kernel's word on who he is, not by the file's mode. */
+    /* Access is controlled by SO_PEERCRED, not by the file mode. */
     return launcher.listener >= 0 &&
            bind(launcher.listener, (struct sockaddr *)&address, sizeof address) == 0 &&
            chmod(path, 0666) == 0 && listen(launcher.listener, MAX_CLIENTS) == 0;
@@ -53,8 +52,9 @@ uid_t client_user(int client, pid_t *ret_pid)
     return peer.uid;
 }
 
-/* A guest that broke out of its QEMU may be of the right user: no child is a client. */
-static bool may_ask(int client)
+/* Return whether a client may send requests. Children never may: a guest that escaped its QEMU
+ * could have an allowed uid. */
+static bool is_authorized(int client)
 {
     pid_t pid;
     uid_t user = client_user(client, &pid);
@@ -71,8 +71,8 @@ static void accept_client(void)
 
     if (client < 0)
         return;
-    if (!may_ask(client)) {
-        request_answer(client, "error\0denied\0this user may not ask", 35, -1);
+    if (!is_authorized(client)) {
+        request_answer(client, "error\0denied\0permission denied", 31, -1);
         (void)close(client);
         return;
     }
@@ -96,8 +96,8 @@ void client_close(int client)
         }
 }
 
-/* Returns false when it is time to end. */
-static bool serve_signal(void)
+/* Handle pending signals; returns false if the launcher should exit. */
+static bool handle_signals(void)
 {
     struct signalfd_siginfo signal;
 
@@ -110,7 +110,7 @@ static bool serve_signal(void)
     return true;
 }
 
-static struct child *reporting(int report)
+static struct child *find_child_by_report(int report)
 {
     for (size_t i = 0; i < launcher.children_count; i++)
         if (launcher.children[i].report == report)
@@ -126,21 +126,21 @@ static bool is_client(int descriptor)
     return false;
 }
 
-static size_t gather(struct pollfd *waited)
+static size_t fill_poll_fds(struct pollfd *fds)
 {
     size_t count = 0;
 
-    waited[count++].fd = launcher.signals;
-    waited[count++].fd = launcher.listener;
-    /* One below zero is passed over. */
-    waited[count++].fd = launcher.timer;
+    fds[count++].fd = launcher.signals;
+    fds[count++].fd = launcher.listener;
+    /* poll ignores a negative fd. */
+    fds[count++].fd = launcher.timer;
     for (size_t i = 0; i < launcher.clients_count; i++)
-        waited[count++].fd = launcher.clients[i];
+        fds[count++].fd = launcher.clients[i];
     for (size_t i = 0; i < launcher.children_count; i++)
         if (launcher.children[i].report >= 0)
-            waited[count++].fd = launcher.children[i].report;
+            fds[count++].fd = launcher.children[i].report;
     for (size_t i = 0; i < count; i++)
-        waited[i].events = POLLIN;
+        fds[i].events = POLLIN;
     return count;
 }
 
@@ -154,33 +154,33 @@ static bool is_idle(void)
 
 void clients_serve(const char *path, int linger)
 {
-    static struct pollfd waited[3 + MAX_CLIENTS + MAX_CHILDREN];
+    static struct pollfd fds[3 + MAX_CLIENTS + MAX_CHILDREN];
 
     children_reap();
     watchdog_look();
     while (!launcher.retiring || children_bound() > 0) {
-        size_t count = gather(waited);
-        int ready = poll(waited, count, linger >= 0 && is_idle() ? linger * 1000 : -1);
+        size_t count = fill_poll_fds(fds);
+        int ready = poll(fds, count, linger >= 0 && is_idle() ? linger * 1000 : -1);
 
-        /* How machines ended is kept for the next node, unless its directory was removed. */
+        /* Stay to report VM exit statuses to the next node, unless the socket was removed. */
         if (ready == 0 && (launcher.children_count == 0 || access(path, F_OK) != 0))
             return;
         for (size_t i = 0; i < count && ready > 0; i++) {
             struct child *child;
 
-            if (waited[i].revents == 0)
+            if (fds[i].revents == 0)
                 continue;
-            /* Looked up again each time: what was served before may have closed this one. */
-            if (waited[i].fd == launcher.signals) {
-                if (!serve_signal())
+            /* Look the fd up each time: an earlier handler may have closed it. */
+            if (fds[i].fd == launcher.signals) {
+                if (!handle_signals())
                     return;
-            } else if (waited[i].fd == launcher.timer) {
+            } else if (fds[i].fd == launcher.timer) {
                 watchdog_look();
-            } else if (waited[i].fd == launcher.listener) {
+            } else if (fds[i].fd == launcher.listener) {
                 accept_client();
-            } else if (is_client(waited[i].fd)) {
-                request_serve(waited[i].fd);
-            } else if ((child = reporting(waited[i].fd)) != NULL) {
+            } else if (is_client(fds[i].fd)) {
+                request_serve(fds[i].fd);
+            } else if ((child = find_child_by_report(fds[i].fd)) != NULL) {
                 request_started(child);
             }
         }

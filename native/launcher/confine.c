@@ -11,9 +11,8 @@
 #include <sys/syscall.h>
 #include <unistd.h>
 
-/* Landlock: a process gives up all files but those named here, whoever its user is. Declared by
- * hand, since the headers of a host may be older than its kernel; the numbers are the kernel's for
- * good. */
+/* Landlock restricts a process to the listed files, whatever its uid. Declared by hand, since a
+ * host's headers may be older than its kernel; the numbers are stable kernel ABI. */
 
 #ifndef SYS_landlock_create_ruleset
 #define SYS_landlock_create_ruleset 444
@@ -32,12 +31,12 @@ enum {
     REFER = 1 << 13,
     TRUNCATE = 1 << 14,
     DEVICE_CONTROL = 1 << 15,
-    EVERYTHING = (1 << 16) - 1,
-    OF_FILES = EXECUTE | WRITE_FILE | READ_FILE | TRUNCATE | DEVICE_CONTROL,
+    ALL_RIGHTS = (1 << 16) - 1,
+    FILE_RIGHTS = EXECUTE | WRITE_FILE | READ_FILE | TRUNCATE | DEVICE_CONTROL,
     READ = READ_FILE | READ_DIRECTORY,
     RUN = READ | EXECUTE,
     DEVICE = READ_FILE | WRITE_FILE | DEVICE_CONTROL,
-    USE = EVERYTHING & ~(EXECUTE | MAKE_DEVICES),
+    USE = ALL_RIGHTS & ~(EXECUTE | MAKE_DEVICES),
 };
 
 struct ruleset {
@@ -51,8 +50,8 @@ struct rule {
     int32_t parent;
 } __attribute__((packed));
 
-/* What QEMU needs of the system: itself, the loader's files, the names of hosts for its network,
- * and devices. Never /etc as a whole. What is not there is left out. */
+/* System paths that QEMU needs: binaries, the loader, name resolution and devices. Never all of
+ * /etc. Missing paths are skipped. */
 static const struct {
     const char *path;
     unsigned allowed;
@@ -83,16 +82,16 @@ static const struct {
     {"/dev/vhost-net", DEVICE},
 };
 
-static uint64_t known_rights(long version)
+static uint64_t supported_rights(long version)
 {
     if (version >= 5)
-        return EVERYTHING;
+        return ALL_RIGHTS;
     if (version >= 3)
-        return EVERYTHING & ~DEVICE_CONTROL;
+        return ALL_RIGHTS & ~DEVICE_CONTROL;
     return version == 2 ? REFER | (REFER - 1) : REFER - 1;
 }
 
-static bool allow(int ruleset, const char *path, uint64_t allowed)
+static bool allow_path(int ruleset, const char *path, uint64_t allowed)
 {
     struct rule rule = {.parent = open(path, O_PATH | O_CLOEXEC)};
     struct stat status;
@@ -100,15 +99,15 @@ static bool allow(int ruleset, const char *path, uint64_t allowed)
 
     if (rule.parent < 0 || fstat(rule.parent, &status) != 0)
         return false;
-    rule.allowed = S_ISDIR(status.st_mode) ? allowed : allowed & OF_FILES;
+    rule.allowed = S_ISDIR(status.st_mode) ? allowed : allowed & FILE_RIGHTS;
     result = syscall(SYS_landlock_add_rule, ruleset, PATH_BENEATH, &rule, 0U);
     (void)close(rule.parent);
     return result == 0;
 }
 
-/* A QEMU in PREFIX/bin, as under /opt, has its libraries, modules and firmware beside that. Never
- * the prefix or its share as a whole: ~/.local/share holds a user's data, and a node's keys. */
-static void allow_installation(int ruleset, const char *program, uint64_t known)
+/* Allow the libraries, modules and firmware of a QEMU installed in PREFIX/bin, as under /opt. Never
+ * all of the prefix or its share: ~/.local/share holds user data and a node's keys. */
+static void allow_installation(int ruleset, const char *program, uint64_t supported)
 {
     static const char *const parts[] = {
         "lib", "lib64", "share/qemu", "share/qemu-firmware", "share/seabios", "share/ipxe",
@@ -116,7 +115,7 @@ static void allow_installation(int ruleset, const char *program, uint64_t known)
     char prefix[PATH_MAX], path[PATH_MAX + 32];
     char *slash;
 
-    (void)allow(ruleset, program, RUN & known);
+    (void)allow_path(ruleset, program, RUN & supported);
     if (realpath(program, prefix) == NULL)
         return;
     *strrchr(prefix, '/') = '\0';
@@ -126,37 +125,37 @@ static void allow_installation(int ruleset, const char *program, uint64_t known)
     *slash = '\0';
     for (size_t i = 0; i < sizeof parts / sizeof parts[0]; i++) {
         (void)snprintf(path, sizeof path, "%s/%s", prefix, parts[i]);
-        (void)allow(ruleset, path, RUN & known);
+        (void)allow_path(ruleset, path, RUN & supported);
     }
 }
 
 int confine_prepare(const struct launch *launch, const char **ret_wrong)
 {
     long version = syscall(SYS_landlock_create_ruleset, NULL, (size_t)0, GET_VERSION);
-    uint64_t known = known_rights(version);
-    struct ruleset attributes = {.files = known, .scoped = version >= 6 ? 3 : 0};
+    uint64_t supported = supported_rights(version);
+    struct ruleset attributes = {.files = supported, .scoped = version >= 6 ? 3 : 0};
     int ruleset;
 
     *ret_wrong = NULL;
-    if (version < 1) /* An older kernel, or one without it. */
+    if (version < 1) /* The kernel lacks Landlock. */
         return -1;
     ruleset = (int)syscall(SYS_landlock_create_ruleset, &attributes, sizeof attributes, 0U);
     if (ruleset < 0) {
-        *ret_wrong = "everything else";
+        *ret_wrong = "any path (Landlock ruleset creation failed)";
         return -1;
     }
     for (size_t i = 0; i < sizeof system_files / sizeof system_files[0]; i++)
-        (void)allow(ruleset, system_files[i].path, system_files[i].allowed & known);
+        (void)allow_path(ruleset, system_files[i].path, system_files[i].allowed & supported);
     if (strchr(launch->argv[0], '/') != NULL)
-        allow_installation(ruleset, launch->argv[0], known);
-    if (strcmp(launch->directory, "/") != 0 && !allow(ruleset, launch->directory, USE & known))
+        allow_installation(ruleset, launch->argv[0], supported);
+    if (strcmp(launch->directory, "/") != 0 && !allow_path(ruleset, launch->directory, USE & supported))
         *ret_wrong = launch->directory;
     for (size_t i = 0; i < launch->options_count; i++) {
         const char *option = launch->options[i];
         bool write = strncmp(option, "rw=", 3) == 0;
 
         if ((write || strncmp(option, "ro=", 3) == 0) &&
-            !allow(ruleset, option + 3, (write ? USE : READ) & known))
+            !allow_path(ruleset, option + 3, (write ? USE : READ) & supported))
             *ret_wrong = option + 3;
     }
     return ruleset;

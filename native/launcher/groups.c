@@ -8,9 +8,9 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
-/* Control groups, version 2. Where the launcher has one to itself, as by systemd's Delegate=yes,
- * each process gets one below it, beside the launcher's leaf: a group that passes controllers on
- * may hold no processes itself. Anywhere else all of this does nothing. */
+/* cgroup v2. If the launcher has its own cgroup (systemd's Delegate=yes), each child gets a
+ * sub-group next to the launcher's leaf, since a cgroup that delegates controllers may hold no
+ * processes. Otherwise these functions do nothing. */
 
 #define LEAF "launcher"
 #define PREFIX "machine-"
@@ -19,8 +19,8 @@ enum { NAME_SIZE = sizeof PREFIX + ID_SIZE };
 
 static int root = -1;
 
-/* Of the group below the root, or of the root itself where the name is ".". */
-static bool put(const char *group, const char *file, const char *text)
+/* Write to a control file of a sub-group, or of the root if `group` is ".". */
+static bool write_cgroup_file(const char *group, const char *file, const char *text)
 {
     char path[NAME_SIZE + 32];
     ssize_t written;
@@ -35,8 +35,8 @@ static bool put(const char *group, const char *file, const char *text)
     return written > 0;
 }
 
-/* Opens the group this process is in. Its line is "0::" and the path below the mount. */
-static int open_own(char line[static 4096])
+/* Open this process's cgroup directory; `line` receives "0::" and its path. */
+static int open_own_cgroup(char line[static 4096])
 {
     FILE *file = fopen("/proc/self/cgroup", "re");
     int own = -1;
@@ -56,8 +56,8 @@ static int open_own(char line[static 4096])
     return own;
 }
 
-/* One that is shared, as with the shell that started the node, is not the launcher's to divide. */
-static bool is_alone(void)
+/* Return whether this process is alone in its cgroup. A shared one must not be subdivided. */
+static bool is_only_process(void)
 {
     char text[64];
     int file = openat(root, "cgroup.procs", O_RDONLY | O_CLOEXEC);
@@ -68,8 +68,8 @@ static bool is_alone(void)
     return size > 0 && memchr(text, '\n', (size_t)size) == text + size - 1;
 }
 
-/* Those of processes that ended while no launcher ran. One that is in use cannot be removed. */
-static void remove_empty(void)
+/* Remove cgroups of processes that exited while no launcher ran; those in use cannot be removed. */
+static void remove_empty_cgroups(void)
 {
     DIR *directory = fdopendir(openat(root, ".", O_RDONLY | O_DIRECTORY | O_CLOEXEC));
     const struct dirent *entry;
@@ -86,7 +86,7 @@ void groups_prepare(void)
     char line[4096];
     const char *name;
 
-    root = open_own(line);
+    root = open_own_cgroup(line);
     if (root < 0)
         return;
     name = strrchr(line, '/') + 1;
@@ -95,17 +95,17 @@ void groups_prepare(void)
 
         root = openat(leaf, "..", O_DIRECTORY | O_CLOEXEC);
         (void)close(leaf);
-    } else if (!is_alone() || (mkdirat(root, LEAF, 0755) != 0 && errno != EEXIST) ||
-               !put(LEAF, "cgroup.procs", "0")) {
+    } else if (!is_only_process() || (mkdirat(root, LEAF, 0755) != 0 && errno != EEXIST) ||
+               !write_cgroup_file(LEAF, "cgroup.procs", "0")) {
         (void)close(root);
         root = -1;
         return;
     }
-    /* One by one: which of them there are differs. */
-    (void)put(".", "cgroup.subtree_control", "+memory");
-    (void)put(".", "cgroup.subtree_control", "+cpu");
-    (void)put(".", "cgroup.subtree_control", "+pids");
-    remove_empty();
+    /* One at a time: not every controller is available on every host. */
+    (void)write_cgroup_file(".", "cgroup.subtree_control", "+memory");
+    (void)write_cgroup_file(".", "cgroup.subtree_control", "+cpu");
+    (void)write_cgroup_file(".", "cgroup.subtree_control", "+pids");
+    remove_empty_cgroups();
 }
 
 void groups_enter_leaf(void)
@@ -113,20 +113,20 @@ void groups_enter_leaf(void)
     char line[4096];
     const char *name;
 
-    root = open_own(line);
+    root = open_own_cgroup(line);
     if (root < 0)
         return;
     name = strrchr(line, '/') + 1;
     /* systemd runs ExecReload= in .control, which is a leaf already and must stay one. */
-    if (strcmp(name, LEAF) != 0 && strcmp(name, ".control") != 0 && is_alone()) {
+    if (strcmp(name, LEAF) != 0 && strcmp(name, ".control") != 0 && is_only_process()) {
         (void)mkdirat(root, LEAF, 0755);
-        (void)put(LEAF, "cgroup.procs", "0");
+        (void)write_cgroup_file(LEAF, "cgroup.procs", "0");
     }
     (void)close(root);
     root = -1;
 }
 
-static const char *name_of(const char *id, char name[static NAME_SIZE])
+static const char *format_cgroup_name(const char *id, char name[static NAME_SIZE])
 {
     (void)snprintf(name, NAME_SIZE, PREFIX "%.*s", ID_SIZE - 1, id);
     return name;
@@ -136,12 +136,12 @@ bool group_create(const struct launch *launch)
 {
     char name[NAME_SIZE];
 
-    if (root < 0 || (mkdirat(root, name_of(launch->id, name), 0755) != 0 && errno != EEXIST))
+    if (root < 0 || (mkdirat(root, format_cgroup_name(launch->id, name), 0755) != 0 && errno != EEXIST))
         return false;
-    (void)put(name, "pids.max", "4096");
+    (void)write_cgroup_file(name, "pids.max", "4096");
     return (launch->memory_max != NULL || launch->cpu_max != NULL) &&
-           put(name, "memory.max", launch->memory_max != NULL ? launch->memory_max : "max") &&
-           put(name, "cpu.max", launch->cpu_max != NULL ? launch->cpu_max : "max");
+           write_cgroup_file(name, "memory.max", launch->memory_max != NULL ? launch->memory_max : "max") &&
+           write_cgroup_file(name, "cpu.max", launch->cpu_max != NULL ? launch->cpu_max : "max");
 }
 
 void group_enter(const char *id)
@@ -149,7 +149,7 @@ void group_enter(const char *id)
     char name[NAME_SIZE];
 
     if (root >= 0)
-        (void)put(name_of(id, name), "cgroup.procs", "0");
+        (void)write_cgroup_file(format_cgroup_name(id, name), "cgroup.procs", "0");
 }
 
 void group_remove(const char *id)
@@ -157,5 +157,5 @@ void group_remove(const char *id)
     char name[NAME_SIZE];
 
     if (root >= 0)
-        (void)unlinkat(root, name_of(id, name), AT_REMOVEDIR);
+        (void)unlinkat(root, format_cgroup_name(id, name), AT_REMOVEDIR);
 }

@@ -1,10 +1,10 @@
-/* Starts the processes of virtual machines, outlives the node, and holds the guests' memory.
+/* The launcher starts VM processes, outlives the node, and holds guest RAM.
  *
- * One thread, one loop, no allocation that grows: what a client can ask for is bounded here. */
+ * A single event loop without growing allocations: all client requests are bounded here. */
 #ifndef LAUNCHER_H
 #define LAUNCHER_H
 
-/* This header comes first in each file. */
+/* Include this header first in every file. */
 #ifndef _GNU_SOURCE
 #define _GNU_SOURCE
 #endif
@@ -15,7 +15,7 @@
 #include <stdnoreturn.h>
 #include <sys/types.h>
 
-/* Raised with each change, so that a node replaces an older launcher that still runs. */
+/* Bump on each behaviour change, so that a node replaces an older running launcher. */
 #define LAUNCHER_VERSION 3
 
 enum {
@@ -31,21 +31,21 @@ enum {
 
 struct child {
     char id[ID_SIZE];
-    uint64_t number; /* Rises with each start; `list` is read on by it. */
+    uint64_t number; /* Increases with each start; the cursor for `list`. */
     pid_t pid;
     uint64_t started; /* Clock ticks after boot, as in /proc/PID/stat. */
-    int status;       /* As waitpid(2) says it, once it ended. */
+    int status;       /* From waitpid(2), once ended. */
     bool ended;
     bool limited;
     int memory; /* Descriptor of the guest's memory, or -1. */
-    int report; /* Says why the program could not be run, or is closed as it runs; then -1. */
-    int client; /* Who waits for that, or -1. */
-    bool bound; /* Dies with the launcher, without which nobody watches it. */
-    bool held;  /* Stopped at its deadline. */
+    int report; /* Pipe that carries an exec error or closes on success; then -1. */
+    int client; /* The client waiting for that result, or -1. */
+    bool bound; /* Dies with the launcher, which is its watchdog. */
+    bool held;  /* Frozen at its deadline. */
     uint64_t deadline; /* Milliseconds of CLOCK_BOOTTIME; 0: none. */
 };
 
-/* What `start` is asked for. The texts point into the packet. */
+/* A parsed `start` request. The strings point into the packet. */
 struct launch {
     const char *id;
     const char *directory;
@@ -54,14 +54,14 @@ struct launch {
     uint64_t ram;
     uint64_t deadline;
     bool bound;
-    char **options; /* All of them; confine() looks for rw= and ro=. */
+    char **options; /* All options; confine_prepare() reads rw= and ro=. */
     size_t options_count;
     char **argv;
     const int *passed;
     size_t passed_count;
 };
 
-/* Whom to run programs as, when started by root. */
+/* The user that children run as when the launcher is root. */
 struct identity {
     bool change;
     uid_t uid;
@@ -72,17 +72,17 @@ struct identity {
 
 struct launcher {
     int listener;
-    int lock; /* Held as long as it serves its socket, or -1. */
+    int lock; /* Lock on the socket path, or -1. */
     int signals;
-    int timer;                /* Of the next deadline, or -1 until there was one. */
+    int timer;                /* timerfd of the next deadline; -1 until first needed. */
     int clients[MAX_CLIENTS]; /* The oldest first. */
     size_t clients_count;
-    struct child children[MAX_CHILDREN]; /* By number. */
+    struct child children[MAX_CHILDREN]; /* Sorted by number. */
     size_t children_count;
     uint64_t last_number;
     struct identity identity;
-    uid_t allowed; /* May ask too, besides root and the launcher's own user. */
-    bool retiring; /* Ends as soon as no process depends on its watchdog. */
+    uid_t allowed; /* Authorized in addition to root and the launcher's own user. */
+    bool retiring; /* Exit as soon as no process depends on the watchdog. */
     char program[4096];
     char **argv;
 };
@@ -91,31 +91,31 @@ extern struct launcher launcher;
 
 /* children.c */
 struct child *child_find(const char *id);
-/* Returns the child that is on its way, or NULL with the reason in text. */
+/* Fork a child and return it before its exec completes, or NULL with the reason in text. */
 struct child *child_start(const struct launch *launch, char text[static MAX_TEXT]);
-/* Whether its program runs is known: true, or false with the reason in text, and it is removed. */
+/* Return whether the child's exec succeeded; if not, remove it and put the reason in text. */
 bool child_settled(struct child *child, char text[static MAX_TEXT]);
 void child_remove(struct child *child);
-/* Nobody asks how a process named output-… ended: what it wrote is all that was wanted. */
+/* Remove an ended child named output-…: only its output matters, not its exit status. */
 void child_forget_output(struct child *child);
 void children_reap(void);
-/* How many running processes would die with the launcher. */
+/* Count the running processes that would die with the launcher. */
 size_t children_bound(void);
-/* Signals a process that an earlier launcher started, named by its pid and its start time. */
+/* Signal a process started by an earlier launcher, identified by pid and start time. */
 bool orphan_signal(pid_t pid, uint64_t started, int number);
 
 /* confine.c */
-/* Returns what confine() takes, or -1 where the kernel cannot do it. ret_wrong is set to the path
- * that cannot be allowed, with errno, or to NULL. */
+/* Build the Landlock ruleset for confine(), or return -1 if unsupported. ret_wrong is set to a path
+ * that could not be allowed (with errno), or to NULL. */
 int confine_prepare(const struct launch *launch, const char **ret_wrong);
-/* For good, also for all that this process runs. */
+/* Irreversibly sandbox this process and its descendants. */
 bool confine(int ruleset);
 
 /* groups.c */
 void groups_prepare(void);
-/* For the supervisor: leaves the unit's own group, which must be empty to pass controllers on. */
+/* Move the supervisor out of the unit's cgroup, which must be empty to delegate controllers. */
 void groups_enter_leaf(void);
-/* Returns whether the limits that were asked for hold. */
+/* Create the child's cgroup; returns whether the requested limits are in force. */
 bool group_create(const struct launch *launch);
 void group_enter(const char *id);
 void group_remove(const char *id);
@@ -127,8 +127,8 @@ void request_answer(int client, const char *bytes, size_t size, int descriptor);
 
 /* clients.c */
 bool clients_listen(const char *path);
-/* Until told to end, or without clients and processes for as many seconds, unless linger is
- * negative. path is that of its socket. */
+/* Serve clients on the socket `path` until told to exit, or until idle (no clients or processes)
+ * for `linger` seconds if that is not negative. */
 void clients_serve(const char *path, int linger);
 uid_t client_user(int client, pid_t *ret_pid);
 void client_close(int client);
@@ -138,16 +138,17 @@ int supervisor_run(const char *path);
 int supervisor_insert(const char *path);
 
 /* upgrade.c */
-/* Returns only where the program cannot be run, with errno. */
+/* Re-execute the launcher as `program`, preserving its state. Returns only on failure, with
+ * errno. */
 int upgrade(const char *program, int client);
-/* Goes on with what the launcher before had, read from its descriptor. */
+/* Restore the previous launcher's state from the fd `state`. */
 bool upgrade_resume(int state);
 
 /* watchdog.c */
 uint64_t watchdog_now(void);
-/* Stops those whose deadline has passed, and sees to it that the next one is not missed. */
+/* Freeze the children whose deadline has passed and arm the timer for the next one. */
 void watchdog_look(void);
-/* Returns false for one that cannot be watched: it ended, or would outlive the launcher. */
+/* Set a child's deadline; returns false if it has ended or would outlive the launcher. */
 bool watchdog_set(struct child *child, uint64_t deadline);
 
 /* kvm.c */

@@ -22,17 +22,17 @@ static const char usage[] = "usage: novacron-launcher serve [--user NAME] [--all
                             "       novacron-launcher version\n"
                             "       novacron-launcher kvm\n";
 
-enum { EXIT_USAGE = 2, EXIT_SERVED = 3 };
+enum { EXIT_USAGE = 2, EXIT_ALREADY_RUNNING = 3 };
 
 struct launcher launcher;
 
-static noreturn void give_up(const char *what, const char *name)
+static noreturn void exit_with_error(const char *what, const char *name)
 {
     (void)fprintf(stderr, "novacron-launcher: cannot %s %s: %s\n", what, name, strerror(errno));
-    exit(errno == EWOULDBLOCK ? EXIT_SERVED : EXIT_FAILURE);
+    exit(errno == EWOULDBLOCK ? EXIT_ALREADY_RUNNING : EXIT_FAILURE);
 }
 
-static const struct passwd *user_named(const char *name)
+static const struct passwd *lookup_user(const char *name)
 {
     const struct passwd *user;
 
@@ -40,15 +40,15 @@ static const struct passwd *user_named(const char *name)
     user = getpwnam(name);
     if (user == NULL) {
         errno = errno == 0 ? ENOENT : errno;
-        give_up("find the user", name);
+        exit_with_error("find user", name);
     }
     return user;
 }
 
-static void run_as(const char *name)
+static void set_child_user(const char *name)
 {
     struct identity *identity = &launcher.identity;
-    const struct passwd *user = user_named(name);
+    const struct passwd *user = lookup_user(name);
     struct stat kvm;
 
     identity->change = geteuid() == 0 && user->pw_uid != 0;
@@ -57,15 +57,15 @@ static void run_as(const char *name)
     identity->groups_count = sizeof identity->groups / sizeof identity->groups[0] - 1;
     if (getgrouplist(name, user->pw_gid, identity->groups, &identity->groups_count) < 0) {
         errno = E2BIG;
-        give_up("take all groups of", name);
+        exit_with_error("load all groups of", name);
     }
-    /* Root could use it, so whom root puts in its place can: else a fast host would emulate. */
+    /* Add /dev/kvm's group: otherwise dropping root would fall back to emulation. */
     if (stat("/dev/kvm", &kvm) == 0 && kvm.st_gid != 0 && (kvm.st_mode & S_IWGRP) != 0)
         identity->groups[identity->groups_count++] = kvm.st_gid;
 }
 
-/* Nothing that was open by chance, here or at a client that starts it, reaches a guest. */
-static void close_at_exec(void)
+/* Mark inherited fds close-on-exec, so that none leaks to a guest. */
+static void set_cloexec_on_all(void)
 {
     long limit = sysconf(_SC_OPEN_MAX);
 
@@ -77,26 +77,26 @@ static void close_at_exec(void)
         (void)fcntl(descriptor, F_SETFD, FD_CLOEXEC);
 }
 
-static void take_signals(void)
+static void open_signalfd(void)
 {
-    sigset_t taken;
+    sigset_t mask;
 
-    (void)sigemptyset(&taken);
-    (void)sigaddset(&taken, SIGCHLD);
-    (void)sigaddset(&taken, SIGHUP);
-    (void)sigaddset(&taken, SIGINT);
-    (void)sigaddset(&taken, SIGTERM);
-    (void)sigprocmask(SIG_SETMASK, &taken, NULL);
-    /* An ignored one is not reported, and an ignored SIGCHLD loses how children ended. */
+    (void)sigemptyset(&mask);
+    (void)sigaddset(&mask, SIGCHLD);
+    (void)sigaddset(&mask, SIGHUP);
+    (void)sigaddset(&mask, SIGINT);
+    (void)sigaddset(&mask, SIGTERM);
+    (void)sigprocmask(SIG_SETMASK, &mask, NULL);
+    /* Ignored signals are not delivered, and an ignored SIGCHLD discards exit statuses. */
     (void)signal(SIGCHLD, SIG_DFL);
     (void)signal(SIGHUP, SIG_DFL);
-    launcher.signals = signalfd(-1, &taken, SFD_CLOEXEC | SFD_NONBLOCK);
+    launcher.signals = signalfd(-1, &mask, SFD_CLOEXEC | SFD_NONBLOCK);
     if (launcher.signals < 0)
-        give_up("take", "signals");
+        exit_with_error("handle", "signals");
 }
 
-/* One descriptor for each guest's memory. */
-static void raise_limit(void)
+/* Raise the open file limit: each guest's RAM needs one fd. */
+static void raise_fd_limit(void)
 {
     struct rlimit files;
 
@@ -106,20 +106,20 @@ static void raise_limit(void)
     }
 }
 
-/* The starter waits until it is served, and no longer. */
-static void detach(void)
+/* Fork into the background. The parent exits once the socket is listening. */
+static void daemonize(void)
 {
     pid_t pid = fork();
 
     if (pid < 0)
-        give_up("start", "in the background");
+        exit_with_error("start", "in the background");
     if (pid > 0)
         _exit(EXIT_SUCCESS);
     (void)setsid();
     (void)dup2(STDOUT_FILENO, STDERR_FILENO);
 }
 
-static int serve(int count, char **arguments)
+static int run_server(int count, char **arguments)
 {
     static const struct option options[] = {
         {"user", required_argument, NULL, 'u'},
@@ -134,9 +134,9 @@ static int serve(int count, char **arguments)
 
     while ((option = getopt_long(count, arguments, "+", options, NULL)) != -1)
         if (option == 'u')
-            run_as(optarg);
+            set_child_user(optarg);
         else if (option == 'a')
-            launcher.allowed = user_named(optarg)->pw_uid;
+            launcher.allowed = lookup_user(optarg)->pw_uid;
         else if (option == 'l')
             linger = atoi(optarg);
         else if (option == 'd')
@@ -147,20 +147,20 @@ static int serve(int count, char **arguments)
         (void)fputs(usage, stderr);
         return EXIT_USAGE;
     }
-    close_at_exec();
-    raise_limit();
-    take_signals();
+    set_cloexec_on_all();
+    raise_fd_limit();
+    open_signalfd();
     if (state != NULL) {
         int descriptor = atoi(state);
 
         (void)unsetenv("NOVACRON_LAUNCHER_STATE");
         if (!upgrade_resume(descriptor))
-            give_up("go on with", "what the launcher before had");
+            exit_with_error("restore", "the previous launcher's state");
     } else {
         if (!clients_listen(arguments[optind]))
-            give_up("listen on", arguments[optind]);
+            exit_with_error("listen on", arguments[optind]);
         if (background)
-            detach();
+            daemonize();
     }
     groups_prepare();
     clients_serve(arguments[optind], linger);
@@ -188,12 +188,12 @@ int main(int count, char **arguments)
     launcher.listener = launcher.lock = launcher.timer = -1;
     launcher.allowed = (uid_t)-1;
     if (readlink("/proc/self/exe", launcher.program, sizeof launcher.program - 1) < 0)
-        give_up("find", "its own program");
+        exit_with_error("find", "the launcher executable");
     if (insert)
         return supervisor_insert(arguments[count - 1]);
     if (supervise) {
-        take_signals();
+        open_signalfd();
         return supervisor_run(arguments[count - 1]);
     }
-    return serve(count - 1, arguments + 1);
+    return run_server(count - 1, arguments + 1);
 }

@@ -11,8 +11,8 @@
 #include <sys/wait.h>
 #include <unistd.h>
 
-/* A request is one packet of fields with a zero byte between them; so is its answer: "ok" and what
- * was asked for, or "error", a word for programs and a sentence for people. */
+/* Requests and responses are single packets of NUL-separated fields. A response is "ok" and the
+ * results, or "error", a code and a message. */
 struct request {
     int client;
     char *fields[MAX_FIELDS + 1];
@@ -38,12 +38,12 @@ void request_answer(int client, const char *bytes, size_t size, int descriptor)
         control.header.cmsg_len = CMSG_LEN(sizeof(int));
         memcpy(CMSG_DATA(&control.header), &descriptor, sizeof descriptor);
     }
-    /* Who does not read his answers is not waited for. */
+    /* Drop a client that does not read its responses rather than block. */
     if (client >= 0 && sendmsg(client, &message, MSG_DONTWAIT | MSG_NOSIGNAL) < 0)
         client_close(client);
 }
 
-__attribute__((format(printf, 3, 4))) static void refuse(int client, const char *code,
+__attribute__((format(printf, 3, 4))) static void send_error(int client, const char *code,
                                                          const char *format, ...)
 {
     char text[MAX_TEXT + 32];
@@ -56,7 +56,7 @@ __attribute__((format(printf, 3, 4))) static void refuse(int client, const char 
     request_answer(client, text, size < (int)sizeof text ? (size_t)size : sizeof text - 1, -1);
 }
 
-static size_t describe(const struct child *child, char *text, size_t size)
+static size_t format_child(const struct child *child, char *text, size_t size)
 {
     char status[32] = "";
 
@@ -81,7 +81,7 @@ static void serve_hello(const struct request *request)
     request_answer(request->client, text, (size_t)size, -1);
 }
 
-/* Those after the number given, as many as fit: a client asks until none is left. */
+/* List one page of children after the given number; the client repeats until none is left. */
 static void serve_list(const struct request *request)
 {
     static char text[LISTED_AT_ONCE * 192];
@@ -91,34 +91,34 @@ static void serve_list(const struct request *request)
     memcpy(text, "ok", 2);
     for (size_t i = 0; i < launcher.children_count && listed < LISTED_AT_ONCE; i++)
         if (launcher.children[i].number > after) {
-            size += describe(&launcher.children[i], text + size, sizeof text - size);
+            size += format_child(&launcher.children[i], text + size, sizeof text - size);
             listed++;
         }
     request_answer(request->client, text, size, -1);
 }
 
-static struct child *named(const struct request *request)
+static struct child *require_child(const struct request *request)
 {
     struct child *child = request->count > 1 ? child_find(request->fields[1]) : NULL;
 
     if (child == NULL)
-        refuse(request->client, "unknown", "there is no process of this name");
+        send_error(request->client, "unknown", "process not found");
     return child;
 }
 
 static void serve_memory(const struct request *request)
 {
-    const struct child *child = named(request);
+    const struct child *child = require_child(request);
 
     if (child == NULL)
         return;
     if (child->memory < 0)
-        refuse(request->client, "unknown", "its memory is gone");
+        send_error(request->client, "unknown", "the process has no guest RAM");
     else
         request_answer(request->client, "ok", 2, child->memory);
 }
 
-/* Name and signal; then, if the client knows them, pid and start time. */
+/* Signal a child. Fields: name, signal and optionally pid and start time (for orphans). */
 static void serve_kill(const struct request *request)
 {
     const struct child *child;
@@ -129,24 +129,24 @@ static void serve_kill(const struct request *request)
         request_answer(request->client, "ok", 2, -1);
         return;
     }
-    if ((child = named(request)) == NULL)
+    if ((child = require_child(request)) == NULL)
         return;
-    /* One that was not waited for keeps its number: nobody else can be hit. */
+    /* An unreaped child keeps its pid, so the signal cannot hit another process. */
     if (child->ended || request->count < 3 || kill(child->pid, atoi(request->fields[2])) != 0)
-        refuse(request->client, "unknown", "it ended, or there is no such signal");
+        send_error(request->client, "unknown", "the process has exited or the signal is invalid");
     else
         request_answer(request->client, "ok", 2, -1);
 }
 
-/* One deadline for all that are named, in milliseconds of CLOCK_BOOTTIME; 0: none. The answer names
- * those that it holds for. */
+/* Set one deadline (ms of CLOCK_BOOTTIME; 0: none) for the named children. The response lists those
+ * it was applied to. */
 static void serve_watch(const struct request *request)
 {
     static char text[MAX_PACKET + 2];
     size_t size = 2;
 
     if (request->count < 2) {
-        refuse(request->client, "invalid", "watch takes a deadline");
+        send_error(request->client, "invalid", "watch requires a deadline");
         return;
     }
     memcpy(text, "ok", 2);
@@ -162,12 +162,12 @@ static void serve_watch(const struct request *request)
 
 static void serve_forget(const struct request *request)
 {
-    struct child *child = named(request);
+    struct child *child = require_child(request);
 
     if (child == NULL)
         return;
     if (!child->ended) {
-        refuse(request->client, "exists", "it runs, as process %d", (int)child->pid);
+        send_error(request->client, "exists", "the process is still running (pid %d)", (int)child->pid);
         return;
     }
     child_remove(child);
@@ -182,15 +182,15 @@ static bool id_is_valid(const char *id)
     return id[0] != '\0' && strlen(id) < ID_SIZE && id[strspn(id, letters)] == '\0';
 }
 
-static const char *value_of(const char *option, const char *key)
+static const char *option_value(const char *option, const char *key)
 {
     size_t size = strlen(key);
 
     return strncmp(option, key, size) == 0 && option[size] == '=' ? option + size + 1 : NULL;
 }
 
-/* Fills the launch from the fields, or says which one is wrong. */
-static const char *read_launch(struct request *request, struct launch *launch)
+/* Parse a `start` request into `launch`; returns NULL or the unmet requirement. */
+static const char *parse_launch(struct request *request, struct launch *launch)
 {
     size_t i;
 
@@ -206,21 +206,21 @@ static const char *read_launch(struct request *request, struct launch *launch)
     for (i = 2; i < request->count && strcmp(request->fields[i], "--") != 0; i++) {
         const char *value;
 
-        if ((value = value_of(request->fields[i], "ram")) != NULL)
+        if ((value = option_value(request->fields[i], "ram")) != NULL)
             launch->ram = strtoull(value, NULL, 10);
-        else if ((value = value_of(request->fields[i], "deadline")) != NULL)
+        else if ((value = option_value(request->fields[i], "deadline")) != NULL)
             launch->deadline = strtoull(value, NULL, 10);
-        else if ((value = value_of(request->fields[i], "bound")) != NULL)
+        else if ((value = option_value(request->fields[i], "bound")) != NULL)
             launch->bound = value[0] == '1';
-        else if ((value = value_of(request->fields[i], "directory")) != NULL)
+        else if ((value = option_value(request->fields[i], "directory")) != NULL)
             launch->directory = value;
-        else if ((value = value_of(request->fields[i], "memory_max")) != NULL)
+        else if ((value = option_value(request->fields[i], "memory_max")) != NULL)
             launch->memory_max = value;
-        else if ((value = value_of(request->fields[i], "cpu_max")) != NULL)
+        else if ((value = option_value(request->fields[i], "cpu_max")) != NULL)
             launch->cpu_max = value;
-        else if (value_of(request->fields[i], "rw") == NULL &&
-                 value_of(request->fields[i], "ro") == NULL)
-            return "options that it knows";
+        else if (option_value(request->fields[i], "rw") == NULL &&
+                 option_value(request->fields[i], "ro") == NULL)
+            return "known options";
     }
     launch->options_count = i - 2;
     launch->argv = &request->fields[i + 1];
@@ -232,22 +232,22 @@ static void serve_start(struct request *request)
     struct launch launch;
     struct child *child;
     char text[MAX_TEXT];
-    const char *wanted = read_launch(request, &launch);
+    const char *missing = parse_launch(request, &launch);
 
-    if (wanted != NULL) {
-        refuse(request->client, "invalid", "start takes %s", wanted);
+    if (missing != NULL) {
+        send_error(request->client, "invalid", "start requires %s", missing);
         return;
     }
     child = child_find(launch.id);
     if (child != NULL && !child->ended) {
-        refuse(request->client, "exists", "it runs, as process %d", (int)child->pid);
+        send_error(request->client, "exists", "the process is already running (pid %d)", (int)child->pid);
         return;
     }
     if (child != NULL)
         child_remove(child);
     child = child_start(&launch, text);
     if (child == NULL)
-        refuse(request->client, "failed", "%s", text);
+        send_error(request->client, "failed", "%s", text);
     else
         child->client = request->client;
 }
@@ -260,11 +260,11 @@ void request_started(struct child *child)
 
     child->client = -1;
     if (!child_settled(child, text)) {
-        refuse(client, "failed", "%s", text);
+        send_error(client, "failed", "%s", text);
         return;
     }
     memcpy(text, "ok", 2);
-    size = 2 + describe(child, text + 2, sizeof text - 2);
+    size = 2 + format_child(child, text + 2, sizeof text - 2);
     child_forget_output(child);
     request_answer(client, text, size, -1);
 }
@@ -275,16 +275,16 @@ static void serve_upgrade(const struct request *request)
     pid_t pid;
     uid_t user = client_user(request->client, &pid);
 
-    /* Who is merely allowed to start guests cannot make the launcher something else. */
+    /* A user who may only start guests must not replace the launcher's executable. */
     if (request->count > 1 && user != 0 && user != geteuid()) {
-        refuse(request->client, "denied", "only its own user may name a program");
+        send_error(request->client, "denied", "only root or the launcher's user may name a program");
         return;
     }
     (void)upgrade(program, request->client);
-    refuse(request->client, "failed", "cannot run %s: %s", program, strerror(errno));
+    send_error(request->client, "failed", "cannot run %s: %s", program, strerror(errno));
 }
 
-/* The answer is the number of processes that it stays for. An upgrade takes the request back. */
+/* Exit once no child needs the watchdog; responds with their count. An upgrade cancels this. */
 static void serve_retire(const struct request *request)
 {
     char text[32];
@@ -294,7 +294,7 @@ static void serve_retire(const struct request *request)
     request_answer(request->client, text, (size_t)size, -1);
 }
 
-static void dispatch(struct request *request)
+static void dispatch_request(struct request *request)
 {
     const char *name = request->fields[0];
 
@@ -317,10 +317,10 @@ static void dispatch(struct request *request)
     else if (strcmp(name, "retire") == 0)
         serve_retire(request);
     else
-        refuse(request->client, "invalid", "there is no such request");
+        send_error(request->client, "invalid", "unknown launcher request");
 }
 
-static void take_descriptors(struct request *request, struct msghdr *message)
+static void collect_passed_fds(struct request *request, struct msghdr *message)
 {
     for (struct cmsghdr *header = CMSG_FIRSTHDR(message); header != NULL;
          header = CMSG_NXTHDR(message, header))
@@ -350,22 +350,22 @@ void request_serve(int client)
             client_close(client);
         return;
     }
-    /* So that whoever saw a process end is told the same here. */
+    /* Reap first, so that the response agrees with an exit that the client already saw. */
     children_reap();
     request.client = client;
     request.count = 0;
     request.passed_count = 0;
-    take_descriptors(&request, &message);
+    collect_passed_fds(&request, &message);
     packet[size] = '\0';
     for (char *field = packet; field <= packet + size && request.count < MAX_FIELDS;
          field += strlen(field) + 1)
         request.fields[request.count++] = field;
     request.fields[request.count] = NULL;
     if ((message.msg_flags & (MSG_TRUNC | MSG_CTRUNC)) != 0 || request.count == MAX_FIELDS)
-        refuse(client, "invalid", "a request is at most %d bytes, %d fields and %d descriptors",
+        send_error(client, "invalid", "a request is limited to %d bytes, %d fields and %d descriptors",
                MAX_PACKET, MAX_FIELDS - 1, MAX_PASSED);
     else
-        dispatch(&request);
+        dispatch_request(&request);
     for (size_t i = 0; i < request.passed_count; i++)
         (void)close(request.passed[i]);
 }

@@ -20,18 +20,18 @@
  * program when the next supervisor asks. If the launcher dies, so does the supervisor, and systemd
  * restarts the unit. */
 
-enum { ANSWER_SECONDS = 10 };
+enum { TIMEOUT_SECONDS = 10 };
 
-static int complain(const char *what, const char *name)
+static int print_error(const char *what, const char *name)
 {
     (void)fprintf(stderr, "novacron-launcher: cannot %s %s: %s\n", what, name, strerror(errno));
     return EXIT_FAILURE;
 }
 
-/* A leading @ means the abstract namespace, as in NOTIFY_SOCKET. Returns -1 with errno. */
-static int connect_to(const char *path, int type)
+/* Connect to a Unix socket (leading @: abstract namespace). Returns -1 with errno on failure. */
+static int connect_unix(const char *path, int type)
 {
-    const struct timeval patience = {.tv_sec = ANSWER_SECONDS};
+    const struct timeval timeout = {.tv_sec = TIMEOUT_SECONDS};
     struct sockaddr_un address = {.sun_family = AF_UNIX};
     size_t length = strlen(path);
     int connection;
@@ -46,8 +46,8 @@ static int connect_to(const char *path, int type)
     connection = socket(AF_UNIX, type | SOCK_CLOEXEC, 0);
     if (connection < 0)
         return -1;
-    (void)setsockopt(connection, SOL_SOCKET, SO_RCVTIMEO, &patience, sizeof patience);
-    (void)setsockopt(connection, SOL_SOCKET, SO_SNDTIMEO, &patience, sizeof patience);
+    (void)setsockopt(connection, SOL_SOCKET, SO_RCVTIMEO, &timeout, sizeof timeout);
+    (void)setsockopt(connection, SOL_SOCKET, SO_SNDTIMEO, &timeout, sizeof timeout);
     if (connect(connection, (struct sockaddr *)&address,
                 (socklen_t)(offsetof(struct sockaddr_un, sun_path) + length)) != 0) {
         int reason = errno;
@@ -59,10 +59,10 @@ static int connect_to(const char *path, int type)
     return connection;
 }
 
-/* The pid of the launcher that serves path, or -1. */
-static pid_t launcher_at(const char *path)
+/* Return the pid of the launcher listening on path, or -1. */
+static pid_t get_launcher_pid(const char *path)
 {
-    int connection = connect_to(path, SOCK_SEQPACKET);
+    int connection = connect_unix(path, SOCK_SEQPACKET);
     pid_t pid = -1;
 
     if (connection >= 0) {
@@ -72,31 +72,31 @@ static pid_t launcher_at(const char *path)
     return pid;
 }
 
-/* Returns the first field after "ok" as a number, 0 where there is none, or -1 after saying why. */
-static long ask(const char *path, const char *request, const char *argument)
+/* Send the launcher a request. Returns the number after "ok" (0 if none), or prints why and -1. */
+static long send_request(const char *path, const char *request, const char *argument)
 {
-    char packet[sizeof launcher.program + 32], answer[MAX_TEXT + 64] = "";
+    char packet[sizeof launcher.program + 32], response[MAX_TEXT + 64] = "";
     int size = argument == NULL ? snprintf(packet, sizeof packet, "%s", request)
                                 : snprintf(packet, sizeof packet, "%s%c%s", request, 0, argument);
-    int connection = connect_to(path, SOCK_SEQPACKET);
+    int connection = connect_unix(path, SOCK_SEQPACKET);
     const char *second;
 
     if (connection < 0 || send(connection, packet, (size_t)size, MSG_NOSIGNAL) < 0 ||
-        recv(connection, answer, sizeof answer - 3, 0) <= 0)
-        (void)complain("ask the launcher to", request);
+        recv(connection, response, sizeof response - 3, 0) <= 0)
+        (void)print_error("ask the launcher to", request);
     if (connection >= 0)
         (void)close(connection);
-    second = answer + strlen(answer) + 1;
-    if (strcmp(answer, "ok") == 0)
+    second = response + strlen(response) + 1;
+    if (strcmp(response, "ok") == 0)
         return atol(second);
-    if (answer[0] != '\0')
+    if (response[0] != '\0')
         (void)fprintf(stderr, "novacron-launcher: the launcher refused to %s: %s\n", request,
                       second + strlen(second) + 1);
     return -1;
 }
 
-/* Runs this program with the same options and another command. Returns its pid, or -1. */
-static pid_t spawn(char *command)
+/* Run this program with the same options and another command. Returns its pid, or -1. */
+static pid_t spawn_self(char *command)
 {
     pid_t pid = fork();
 
@@ -104,14 +104,14 @@ static pid_t spawn(char *command)
         launcher.argv[1] = command;
         (void)unsetenv("NOTIFY_SOCKET");
         (void)execv(launcher.program, launcher.argv);
-        _exit(complain("run", launcher.program));
+        _exit(print_error("run", launcher.program));
     }
     return pid;
 }
 
-static int stop(const char *path, struct pollfd *ended)
+static int stop_launcher(const char *path, struct pollfd *ended)
 {
-    long bound = ask(path, "retire", NULL);
+    long bound = send_request(path, "retire", NULL);
 
     if (bound > 0) {
         (void)fprintf(stderr,
@@ -121,52 +121,51 @@ static int stop(const char *path, struct pollfd *ended)
                       bound);
         return EXIT_SUCCESS;
     }
-    /* One that is still starting has neither a socket nor VMs. One that is merely slow may have
-     * both. */
-    if (bound < 0 && launcher_at(path) < 0)
+    /* A launcher that is still starting has no socket or VMs; a slow one may have both. */
+    if (bound < 0 && get_launcher_pid(path) < 0)
         (void)syscall(SYS_pidfd_send_signal, ended->fd, SIGTERM, NULL, 0U);
-    (void)poll(ended, 1, ANSWER_SECONDS * 1000);
+    (void)poll(ended, 1, TIMEOUT_SECONDS * 1000);
     return EXIT_SUCCESS;
 }
 
 int supervisor_run(const char *path)
 {
     static char serve[] = "serve";
-    struct pollfd waited[2] = {{.events = POLLIN}, {.fd = launcher.signals, .events = POLLIN}};
-    pid_t pid = launcher_at(path);
+    struct pollfd fds[2] = {{.events = POLLIN}, {.fd = launcher.signals, .events = POLLIN}};
+    pid_t pid = get_launcher_pid(path);
 
     groups_enter_leaf();
     if (pid > 0)
-        (void)ask(path, "upgrade", launcher.program);
-    else if ((pid = spawn(serve)) < 0)
-        return complain("start", "the launcher");
-    waited[0].fd = (int)syscall(SYS_pidfd_open, pid, 0U);
-    if (waited[0].fd < 0)
-        return complain("watch", "the launcher");
+        (void)send_request(path, "upgrade", launcher.program);
+    else if ((pid = spawn_self(serve)) < 0)
+        return print_error("start", "the launcher");
+    fds[0].fd = (int)syscall(SYS_pidfd_open, pid, 0U);
+    if (fds[0].fd < 0)
+        return print_error("watch", "the launcher");
     for (;;) {
         struct signalfd_siginfo signal;
 
-        (void)poll(waited, 2, -1);
-        if (waited[0].revents != 0) {
-            (void)fprintf(stderr, "novacron-launcher: the launcher, process %d, has ended\n",
+        (void)poll(fds, 2, -1);
+        if (fds[0].revents != 0) {
+            (void)fprintf(stderr, "novacron-launcher: the launcher (pid %d) has exited\n",
                           (int)pid);
             return EXIT_FAILURE;
         }
         if (read(launcher.signals, &signal, sizeof signal) != (ssize_t)sizeof signal)
             continue;
         if (signal.ssi_signo == SIGTERM || signal.ssi_signo == SIGINT)
-            return stop(path, &waited[0]);
-        /* A reload: the new program upgrades the launcher as it begins. One that does not listen
-         * yet has only just been executed. */
-        if (signal.ssi_signo == SIGHUP && launcher_at(path) == pid) {
+            return stop_launcher(path, &fds[0]);
+        /* Reload: the new supervisor upgrades the launcher on start. A launcher that is not
+         * listening yet was only just executed and needs no upgrade. */
+        if (signal.ssi_signo == SIGHUP && get_launcher_pid(path) == pid) {
             (void)execv(launcher.program, launcher.argv);
-            (void)complain("run", launcher.program);
+            (void)print_error("run", launcher.program);
         }
     }
 }
 
-/* Under the unit of an earlier release the launcher itself is the main process, and stays so over
- * reloads. Called by ExecReload=, this gives its place to a supervisor. */
+/* Replace the launcher with a supervisor as the unit's main process. Called by ExecReload=: under
+ * an earlier release's unit the launcher itself is the main process, even across reloads. */
 int supervisor_insert(const char *path)
 {
     static char supervise[] = "supervise";
@@ -175,15 +174,15 @@ int supervisor_insert(const char *path)
     int manager;
     pid_t pid;
 
-    if (main_pid == NULL || notify == NULL || launcher_at(path) != atoi(main_pid))
+    if (main_pid == NULL || notify == NULL || get_launcher_pid(path) != atoi(main_pid))
         return EXIT_SUCCESS;
-    if ((manager = connect_to(notify, SOCK_DGRAM)) < 0)
-        return complain("reach systemd at", notify);
-    if ((pid = spawn(supervise)) < 0)
-        return complain("start", "the supervisor");
+    if ((manager = connect_unix(notify, SOCK_DGRAM)) < 0)
+        return print_error("reach systemd at", notify);
+    if ((pid = spawn_self(supervise)) < 0)
+        return print_error("start", "the supervisor");
     (void)snprintf(message, sizeof message, "MAINPID=%d", (int)pid);
     if (send(manager, message, strlen(message), MSG_NOSIGNAL) < 0) {
-        (void)complain("reach systemd at", notify);
+        (void)print_error("reach systemd at", notify);
         (void)kill(pid, SIGKILL);
         return EXIT_FAILURE;
     }

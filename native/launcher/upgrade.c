@@ -8,25 +8,24 @@
 #include <sys/mman.h>
 #include <unistd.h>
 
-/* The state goes over as lines of text. A later launcher reads what an earlier one wrote: lines
- * keep their meaning, new fields are added at their end, and lines that are not known are skipped.
- */
+/* State is handed over as lines of text that later launchers must be able to read: lines keep their
+ * meaning, new fields are appended, and unknown lines are skipped. */
 
-static void keep(int descriptor, bool over_exec)
+static void set_inheritable(int descriptor, bool inheritable)
 {
     if (descriptor >= 0)
-        (void)fcntl(descriptor, F_SETFD, over_exec ? 0 : FD_CLOEXEC);
+        (void)fcntl(descriptor, F_SETFD, inheritable ? 0 : FD_CLOEXEC);
 }
 
-static void keep_all(bool over_exec)
+static void set_all_inheritable(bool inheritable)
 {
-    keep(launcher.listener, over_exec);
-    keep(launcher.lock, over_exec);
+    set_inheritable(launcher.listener, inheritable);
+    set_inheritable(launcher.lock, inheritable);
     for (size_t i = 0; i < launcher.clients_count; i++)
-        keep(launcher.clients[i], over_exec);
+        set_inheritable(launcher.clients[i], inheritable);
     for (size_t i = 0; i < launcher.children_count; i++) {
-        keep(launcher.children[i].memory, over_exec);
-        keep(launcher.children[i].report, over_exec);
+        set_inheritable(launcher.children[i].memory, inheritable);
+        set_inheritable(launcher.children[i].report, inheritable);
     }
 }
 
@@ -67,17 +66,17 @@ int upgrade(const char *program, int client)
         return -1;
     (void)snprintf(number, sizeof number, "%d", state);
     (void)setenv("NOVACRON_LAUNCHER_STATE", number, 1);
-    keep_all(true);
+    set_all_inheritable(true);
     (void)execv(program, launcher.argv);
     reason = errno;
-    keep_all(false);
+    set_all_inheritable(false);
     (void)unsetenv("NOVACRON_LAUNCHER_STATE");
     (void)close(state);
     errno = reason;
     return -1;
 }
 
-static void read_child(const char *line)
+static void parse_child_line(const char *line)
 {
     struct child child = {.memory = -1, .report = -1, .client = -1};
     unsigned long long number, started, deadline = 0;
@@ -115,11 +114,11 @@ bool upgrade_resume(int state)
         (void)sscanf(line, "asked %d", &client);
         if (sscanf(line, "client %d", &number) == 1 && launcher.clients_count < MAX_CLIENTS)
             launcher.clients[launcher.clients_count++] = number;
-        read_child(line);
+        parse_child_line(line);
     }
     (void)fclose(file);
     launcher.last_number = last;
-    keep_all(false);
+    set_all_inheritable(false);
     request_answer(client, "ok", 2, -1);
     return launcher.listener >= 0;
 }

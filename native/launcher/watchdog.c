@@ -7,37 +7,35 @@
 #include <time.h>
 #include <unistd.h>
 
-/* Another host may run a process from its deadline on, unless its node renews that. So it is
- * stopped here by then, whatever became of the node: it goes on when the node renews, or is killed
- * by it. */
+/* Once a process's deadline passes, another host may start its VM. The watchdog therefore freezes
+ * it at the deadline, even if the node has died. The node later renews the deadline or kills it. */
 
 uint64_t watchdog_now(void)
 {
     struct timespec now;
 
-    /* Goes on while the host sleeps, and nobody sets it. */
+    /* CLOCK_BOOTTIME advances during suspend and cannot be set. */
     (void)clock_gettime(CLOCK_BOOTTIME, &now);
     return (uint64_t)now.tv_sec * 1000 + (uint64_t)now.tv_nsec / 1000000;
 }
 
-/* It acts in time on a host that is short of memory or processors. Where that is not allowed it
- * does its best. */
-static void be_quick(void)
+/* Lock memory and use real-time scheduling, if permitted, to meet deadlines on a loaded host. */
+static void enable_realtime(void)
 {
-    const struct sched_param least = {.sched_priority = 1};
+    const struct sched_param lowest = {.sched_priority = 1};
 
     (void)mlockall(MCL_CURRENT);
-    (void)sched_setscheduler(0, SCHED_RR | SCHED_RESET_ON_FORK, &least);
+    (void)sched_setscheduler(0, SCHED_RR | SCHED_RESET_ON_FORK, &lowest);
 }
 
-static void wake_at(uint64_t deadline)
+static void arm_timer(uint64_t deadline)
 {
     const struct itimerspec when = {.it_value = {.tv_sec = (time_t)(deadline / 1000),
                                                  .tv_nsec = (long)(deadline % 1000) * 1000000}};
 
     if (launcher.timer < 0) {
         launcher.timer = timerfd_create(CLOCK_BOOTTIME, TFD_CLOEXEC | TFD_NONBLOCK);
-        be_quick();
+        enable_realtime();
     }
     (void)timerfd_settime(launcher.timer, TFD_TIMER_ABSTIME, &when, NULL);
 }
@@ -59,7 +57,7 @@ void watchdog_look(void)
             next = child->deadline;
     }
     if (next != 0)
-        wake_at(next);
+        arm_timer(next);
 }
 
 bool watchdog_set(struct child *child, uint64_t deadline)

@@ -1,10 +1,7 @@
-/* The part of libibverbs' binary interface this extension uses, declared here.
+/* Declarations of the libibverbs ABI used to list devices; the data path is in nc_rdma_abi.h.
  *
- * The development headers are not needed to build: these shapes are the IBVERBS_1.1 symbols'
- * interface, frozen by the library's symbol versions since 2006. This is what listing devices
- * takes; what moving data takes besides, the calls through context->ops among it, is in
- * nc_rdma_abi.h. tests/verbs_abi_*.c compare both with the library's own headers where those are
- * installed. */
+ * The build needs no development headers: symbol versioning has frozen the IBVERBS_1.1 interface
+ * since 2006. tests/verbs_abi_*.c compare both files with the real headers if installed. */
 #ifndef NC_VERBS_ABI_H
 #define NC_VERBS_ABI_H
 
@@ -36,7 +33,7 @@ struct ibv_device_attr {
     uint32_t vendor_id;
     uint32_t vendor_part_id;
     uint32_t hw_ver;
-    int32_t limits[29]; /* max_qp to max_srq_sge, none of which we ask for */
+    int32_t limits[29]; /* max_qp to max_srq_sge, unused */
     uint16_t max_pkeys;
     uint8_t local_ca_ack_delay;
     uint8_t phys_port_cnt;
@@ -68,7 +65,7 @@ struct ibv_port_attr {
     uint8_t reserve[64];
 };
 
-/* X(name, return type, parameters): makes the table of pointers and the loader. */
+/* X(name, return type, parameters): generates the pointer table and the loader. */
 #define NC_VERBS_SYMBOLS(X)                                                                        \
     X(get_device_list, struct ibv_device **, (int *))                                              \
     X(free_device_list, void, (struct ibv_device **))                                              \

@@ -1,4 +1,4 @@
-/* What nc_verbs.c shares with the files that go on from a listed device. */
+/* Internals of nc_verbs.c shared with the RDMA channel code. */
 #ifndef NC_VERBS_PRIVATE_H
 #define NC_VERBS_PRIVATE_H
 
@@ -15,15 +15,14 @@ struct nc_verbs {
 #undef X
 };
 
-/* Puts the function of that name and version into the function pointer that ret_function points to.
- * UNAVAILABLE where the library has none; *ret_function is then untouched. */
+/* Resolve a versioned symbol into *ret_function; UNAVAILABLE (and untouched) if it is missing. */
 int nc_verbs_load(void *library, const char *symbol, const char *version, void *ret_function,
                   struct nc_err *err);
 
-/* What an errno of libibverbs means for somebody who wants to use RDMA. */
+/* Map an errno of libibverbs to an error code. */
 enum nc_err_code nc_verbs_code(int os_errno);
 
-/* Bytes of an enum ibv_mtu; 0 if not known. */
+/* Convert enum ibv_mtu to bytes; 0 if unknown. */
 int nc_verbs_mtu_bytes(int code);
 
 #endif
