@@ -1,8 +1,7 @@
-/* libFuzzer target for nc_delta.h: what is refused leaves everything as it was, what is taken is
- * the same in place and elsewhere, and what is encoded is decoded, the same by both kernels.
+/* libFuzzer target for nc_delta.h: a rejected delta writes nothing, in-place and separate decoding
+ * agree, and both encoder kernels produce the same, decodable output.
  *
- * The input is the size of the block (1), the size of a difference (1), the difference, and bytes
- * of which the base is made, and with what is left the content. */
+ * Input: block size (1), delta size (1), the delta, then bytes for the base and the content. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -19,8 +18,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
         }                                                                                          \
     } while (0)
 
-/* Blocks of their exact size, for the sanitizer. */
-static uint8_t *block(size_t size)
+/* Allocate an exact-size block, for the sanitizer. */
+static uint8_t *alloc_exact(size_t size)
 {
     uint8_t *bytes = calloc(1, size + (size == 0));
 
@@ -29,22 +28,22 @@ static uint8_t *block(size_t size)
     return bytes;
 }
 
-/* Bytes over and over again until there are `size` of them. */
-static uint8_t *filled(size_t size, const uint8_t *bytes, size_t count)
+/* Allocate `size` bytes filled with repetitions of `bytes`. */
+static uint8_t *alloc_filled(size_t size, const uint8_t *bytes, size_t count)
 {
-    uint8_t *made = block(size);
+    uint8_t *result = alloc_exact(size);
 
     for (size_t at = 0; count > 0 && at < size; at += count)
-        memcpy(made + at, bytes, size - at < count ? size - at : count);
-    return made;
+        memcpy(result + at, bytes, size - at < count ? size - at : count);
+    return result;
 }
 
-static void a_difference_is_judged(const uint8_t *delta, size_t delta_size, const uint8_t *base,
+static void check_decode(const uint8_t *delta, size_t delta_size, const uint8_t *base,
                                    size_t size)
 {
-    uint8_t *exact = filled(delta_size, delta, delta_size);
-    uint8_t *place = filled(size, base, size);
-    uint8_t *out = block(size);
+    uint8_t *exact = alloc_filled(delta_size, delta, delta_size);
+    uint8_t *place = alloc_filled(size, base, size);
+    uint8_t *out = alloc_exact(size);
     struct nc_err err = {0};
     int code = nc_delta_decode(exact, delta_size, base, out, size, &err);
 
@@ -61,14 +60,14 @@ static void a_difference_is_judged(const uint8_t *delta, size_t delta_size, cons
     free(out);
 }
 
-static void a_round_trip_holds(const uint8_t *content, uint8_t *base, size_t size)
+static void check_round_trip(const uint8_t *content, uint8_t *base, size_t size)
 {
-    uint8_t *delta = block(size + NC_DELTA_SPARE);
+    uint8_t *delta = alloc_exact(size + NC_DELTA_SPARE);
     size_t delta_size = nc_delta_encode(content, base, size, delta, size + NC_DELTA_SPARE);
     uint8_t *other;
 
     ALWAYS(delta_size > 0 && delta_size <= size + NC_DELTA_SPARE);
-    other = block(delta_size);
+    other = alloc_exact(delta_size);
     ALWAYS(nc_delta_encode_portable(content, base, size, other, delta_size) == delta_size);
     ALWAYS(memcmp(delta, other, delta_size) == 0);
     ALWAYS(nc_delta_encode(content, base, size, other, delta_size - 1) == 0);
@@ -88,17 +87,17 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 
     if (size < 2)
         return 0;
-    /* Also more than a group of words, of 512 bytes. */
+    /* Up to more than one 512-byte group. */
     block_size = 1 + (size_t)data[0] * 5 / 2;
     delta_size = data[1] < size - 2 ? data[1] : size - 2;
     half = (size - 2 - delta_size) / 2;
-    base = filled(block_size, data + 2 + delta_size, half);
-    content = filled(block_size, data + 2 + delta_size + half, half);
-    /* Mostly like the base: content that differs everywhere is one run. */
+    base = alloc_filled(block_size, data + 2 + delta_size, half);
+    content = alloc_filled(block_size, data + 2 + delta_size + half, half);
+    /* Stay close to the base: content that differs everywhere is a single run. */
     for (size_t i = 0; i < block_size; i++)
         content[i] = content[i] & 1 ? content[i] : base[i];
-    a_difference_is_judged(data + 2, delta_size, base, block_size);
-    a_round_trip_holds(content, base, block_size);
+    check_decode(data + 2, delta_size, base, block_size);
+    check_round_trip(content, base, block_size);
     free(base);
     free(content);
     return 0;

@@ -1,9 +1,8 @@
-/* libFuzzer target for the parsers of nc_frame.h: what they accept obeys the protocol's limits and
- * is written back to the same bytes; what they refuse leaves the result untouched and says why.
+/* libFuzzer target for the parsers of nc_frame.h: accepted input is within the protocol's limits
+ * and re-encodes identically; rejected input leaves the result untouched and sets a reason.
  *
- * The input is the seed of the checksum (4), the agreed chunk (4), a header (64), an
- * acknowledgement (32); what is missing is zero. Each header is tried as it is and with its
- * checksum made right, or else nothing behind the checksum would ever be reached. */
+ * Input: checksum seed (4), maximum chunk size (4), header (64), acknowledgement (32), zero-padded.
+ * Each header is also tried with a corrected checksum, to reach the later checks. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -12,7 +11,7 @@
 #include "nc_err.h"
 #include "nc_frame.h"
 
-#define CHECK_PLACE 60
+#define CHECKSUM_OFFSET 60
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
@@ -24,13 +23,13 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
         }                                                                                          \
     } while (0)
 
-static uint32_t get32(const uint8_t *bytes)
+static uint32_t get_be32(const uint8_t *bytes)
 {
     return (uint32_t)bytes[0] << 24 | (uint32_t)bytes[1] << 16 | (uint32_t)bytes[2] << 8 | bytes[3];
 }
 
-/* The next `size` bytes of the input in a block of exactly that size, for the sanitizer. */
-static uint8_t *take(const uint8_t **data, size_t *left, size_t size)
+/* Copy the next `size` input bytes into an exact-size block, for the sanitizer. */
+static uint8_t *take_input(const uint8_t **data, size_t *left, size_t size)
 {
     uint8_t *block = calloc(1, size);
     size_t part = *left < size ? *left : size;
@@ -44,7 +43,7 @@ static uint8_t *take(const uint8_t **data, size_t *left, size_t size)
     return block;
 }
 
-static void refusal_is_complete(const struct nc_err *err, const void *result, size_t size)
+static void check_rejection(const struct nc_err *err, const void *result, size_t size)
 {
     const uint8_t *bytes = result;
 
@@ -55,7 +54,7 @@ static void refusal_is_complete(const struct nc_err *err, const void *result, si
         ALWAYS(bytes[i] == 0xee);
 }
 
-static void frame_obeys(const struct nc_frame *frame, uint32_t max_chunk)
+static void check_frame_limits(const struct nc_frame *frame, uint32_t max_chunk)
 {
     int content = frame->type == NC_FRAME_DATA || frame->type == NC_FRAME_SEGMENT;
     int named = content || frame->type == NC_FRAME_ZERO || frame->type == NC_FRAME_END;
@@ -70,7 +69,7 @@ static void frame_obeys(const struct nc_frame *frame, uint32_t max_chunk)
     if (content) {
         ALWAYS(frame->raw_size > 0 && frame->raw_size <= max_chunk);
         ALWAYS(frame->raw_size <= NC_FRAME_MAX_CHUNK);
-        /* What is coded is never larger than what it is of, and never nothing. */
+        /* Encoded content is never empty or larger than the raw content. */
         ALWAYS(frame->wire_size <= frame->raw_size + NC_FRAME_CHECKSUM_BYTES);
         if (frame->codec == 0 && frame->flags == 0)
             ALWAYS(frame->wire_size == frame->raw_size + NC_FRAME_CHECKSUM_BYTES);
@@ -84,9 +83,9 @@ static void frame_obeys(const struct nc_frame *frame, uint32_t max_chunk)
     }
 }
 
-static void header_is_judged(const uint8_t *header, uint32_t seed, uint32_t max_chunk)
+static void check_header(const uint8_t *header, uint32_t seed, uint32_t max_chunk)
 {
-    int sealed = get32(header + CHECK_PLACE) == nc_crc32_tables(seed, header, CHECK_PLACE);
+    int sealed = get_be32(header + CHECKSUM_OFFSET) == nc_crc32_tables(seed, header, CHECKSUM_OFFSET);
     uint8_t again[NC_FRAME_HEADER_BYTES];
     struct nc_frame frame;
     struct nc_err err = {0};
@@ -96,18 +95,18 @@ static void header_is_judged(const uint8_t *header, uint32_t seed, uint32_t max_
     code = nc_frame_read(header, seed, max_chunk, &frame, &err);
     ALWAYS(nc_frame_read(header, seed, max_chunk, &frame, NULL) == code);
     if (code != NC_ERR_OK) {
-        refusal_is_complete(&err, &frame, sizeof frame);
+        check_rejection(&err, &frame, sizeof frame);
         return;
     }
     ALWAYS(sealed);
-    frame_obeys(&frame, max_chunk);
+    check_frame_limits(&frame, max_chunk);
     nc_frame_write(&frame, seed, again);
     ALWAYS(memcmp(again, header, sizeof again) == 0);
-    /* Where more is agreed, the same frame is still one. */
+    /* The frame stays valid with a larger chunk limit. */
     ALWAYS(nc_frame_read(header, seed, UINT32_MAX, &frame, &err) == NC_ERR_OK);
 }
 
-static void acknowledgement_is_judged(const uint8_t *bytes)
+static void check_ack(const uint8_t *bytes)
 {
     uint8_t again[NC_FRAME_ACK_BYTES];
     struct nc_frame_ack ack;
@@ -115,7 +114,7 @@ static void acknowledgement_is_judged(const uint8_t *bytes)
 
     memset(&ack, 0xee, sizeof ack);
     if (nc_frame_ack_read(bytes, &ack, &err) != NC_ERR_OK) {
-        refusal_is_complete(&err, &ack, sizeof ack);
+        check_rejection(&err, &ack, sizeof ack);
         return;
     }
     ALWAYS(ack.kind >= NC_ACK_CHUNK && ack.kind < NC_ACK_MAX);
@@ -145,19 +144,19 @@ static void acknowledgement_is_judged(const uint8_t *bytes)
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
 {
     size_t left = size;
-    uint8_t *numbers = take(&data, &left, 8);
-    uint8_t *header = take(&data, &left, NC_FRAME_HEADER_BYTES);
-    uint8_t *ack = take(&data, &left, NC_FRAME_ACK_BYTES);
-    uint32_t seed = get32(numbers);
-    uint32_t max_chunk = get32(numbers + 4);
+    uint8_t *numbers = take_input(&data, &left, 8);
+    uint8_t *header = take_input(&data, &left, NC_FRAME_HEADER_BYTES);
+    uint8_t *ack = take_input(&data, &left, NC_FRAME_ACK_BYTES);
+    uint32_t seed = get_be32(numbers);
+    uint32_t max_chunk = get_be32(numbers + 4);
     uint32_t check;
 
-    header_is_judged(header, seed, max_chunk);
-    check = nc_crc32(seed, header, CHECK_PLACE);
+    check_header(header, seed, max_chunk);
+    check = nc_crc32(seed, header, CHECKSUM_OFFSET);
     for (size_t i = 0; i < 4; i++)
-        header[CHECK_PLACE + i] = (uint8_t)(check >> (24 - 8 * i));
-    header_is_judged(header, seed, max_chunk);
-    acknowledgement_is_judged(ack);
+        header[CHECKSUM_OFFSET + i] = (uint8_t)(check >> (24 - 8 * i));
+    check_header(header, seed, max_chunk);
+    check_ack(ack);
     free(numbers);
     free(header);
     free(ack);

@@ -1,7 +1,7 @@
-"""Makes the inputs fuzz_frame begins with from the test vectors: ``seeds.py FOLDER``.
+"""Generate fuzz_frame's seed corpus from the test vectors: ``seeds.py FOLDER``.
 
-A fuzzer that begins with nothing has to guess eight bytes at once to come near the largest offset.
-Without the vectors (they are not part of a source archive) it begins with nothing.
+Without seeds, the fuzzer must guess eight bytes at once to approach the largest offset. Source
+archives lack the vectors, so the corpus is empty there.
 """
 
 import itertools
