@@ -86,10 +86,7 @@ class Ends:
     def move(self, data: Dataset, way: Way, target: Path, timeout: float) -> Moved:
         """Send *data* over a new link to the new file *target*, and verify the copy.
 
-        Connection setup is not timed.
-
-        Raises:
-          BenchError: the transfer failed, timed out or corrupted the data.
+        Connection setup is not timed. Raises BenchError on failure, timeout or corrupt data.
         """
         keys: dict[str, Any] = {"link": secrets.token_hex(16), "secret": secrets.token_hex(32)}
         base = str(data.base) if data.base is not None and way.uses_base else None

@@ -122,11 +122,7 @@ class LabNode:
             time.sleep(_POLL_SECONDS)
 
     def ask(self, path: str, body: object = None) -> Any:
-        """Call the node's REST API (GET, or POST if there is a *body*) and return the JSON.
-
-        Raises:
-          BenchError: the request failed or the node is unreachable.
-        """
+        """Return the JSON of a REST call to the node (POST if *body* is given); raises BenchError."""
         token = (self.data / "secrets" / "admin.token").read_text().strip()
         headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
         text = None if body is None else json.dumps(body)

@@ -6,7 +6,7 @@
         path.shape(rate_bps=100e6)
         server = b.spawn(["iperf3", "-s"])
 
-Everything here blocks for some milliseconds at most, so that Trio's tests may call it directly.
+Calls block for a few milliseconds at most, so Trio tests may make them directly.
 """
 
 from __future__ import annotations
@@ -65,11 +65,7 @@ def obstacle() -> str | None:
 
 
 def run(argv: Sequence[str], *, text: str = "", timeout: float = _DEADLINE) -> str:
-    """Run *argv* with *text* on its standard input and return what it printed.
-
-    Raises:
-      LabError: it failed, or took longer than *timeout* seconds.
-    """
+    """Run *argv* with *text* as stdin and return its output; raise LabError if it fails."""
     try:
         return subprocess.run(
             argv, input=text, capture_output=True, text=True, timeout=timeout, check=True
@@ -101,10 +97,7 @@ class Flow:
 
 
 class Namespace:
-    """A network namespace, created by `Lab.namespace` and removed with the lab.
-
-    Loopback is up. IPv6 is off, because neighbour discovery would add stray packets.
-    """
+    """A lab's network namespace, with loopback up and IPv6 off to avoid stray packets."""
 
     def __init__(self, name: str) -> None:
         self.name = name
@@ -116,11 +109,7 @@ class Namespace:
         return ["ip", "netns", "exec", self.name, *argv]
 
     def run(self, argv: Sequence[str], *, timeout: float = _DEADLINE) -> str:
-        """Run *argv* in this namespace and return its output.
-
-        Raises:
-          LabError: it failed, or took longer than *timeout* seconds.
-        """
+        """Run *argv* in this namespace and return its output; raise LabError if it fails."""
         return run(self.command(argv), timeout=timeout)
 
     def spawn(self, argv: Sequence[str], **options: Any) -> subprocess.Popen[Any]:
@@ -134,12 +123,9 @@ class Namespace:
 
     @contextlib.contextmanager
     def entered(self) -> Iterator[None]:
-        """Switch the current thread into this namespace for the duration of the block.
+        """Switch the current thread into this namespace for the block, which must not await.
 
-        Sockets and children created in the block stay in the namespace. The block must not await.
-
-        Raises:
-          LabError: the namespace cannot be entered.
+        Sockets and children created in the block stay in the namespace. Raises LabError on failure.
         """
         # /proc/thread-self: the process's main thread may be in another one.
         home = os.open("/proc/thread-self/ns/net", os.O_RDONLY | os.O_CLOEXEC)

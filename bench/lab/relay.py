@@ -5,9 +5,8 @@
         path.relay.police(10e6, flows="1")
         path.relay.statistics().ab.queue_mean_ms
 
-Everything here blocks, for some milliseconds at most, so that Trio's tests may call it directly.
-Rates are bits of IP packets a second. The first TCP connection seen is flow 1, whichever end opens
-it, the next one flow 2.
+Calls block for a few milliseconds at most, so Trio tests may make them directly. Rates are bits per
+second of IP packets. TCP connections (flows) are numbered from 1 in order of appearance.
 """
 
 from __future__ import annotations
@@ -72,10 +71,7 @@ class FlowState(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class Settings:
-    """The delay, loss and rate limit of one direction of the path.
-
-    The same seed and packet sequence drop, mark and reorder the same packets.
-    """
+    """One direction's delay, loss and rate limit; reproducible for a seed and packet sequence."""
 
     delay_ms: float = 0.0
     jitter_ms: float = 0.0
