@@ -9,11 +9,7 @@ from bench.harness import BenchError
 
 
 def subplots(rows: int, columns: int, *, width: float, height: float) -> tuple[Any, Any]:
-    """Create a figure of *width* by *height* inches and return it with its axes.
-
-    Raises:
-      BenchError: matplotlib is not installed.
-    """
+    """Create a figure (size in inches) and its axes; raise BenchError without matplotlib."""
     try:
         import matplotlib
     except ImportError as exc:

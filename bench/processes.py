@@ -82,11 +82,7 @@ class Measured:
     """
 
     def __init__(self, argv: Sequence[str], *, prefix: Sequence[str] = ()) -> None:
-        """Start the process with no stdin, and stdout and stderr in one temporary file.
-
-        Raises:
-          BenchError: it cannot be started.
-        """
+        """Start the process with its output in a temporary file, or raise BenchError."""
         self.argv = [*prefix, *argv]
         # A file, because an unread pipe would block the process being measured.
         self._output = tempfile.TemporaryFile()  # noqa: SIM115  (closed in __exit__)
