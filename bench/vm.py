@@ -223,7 +223,7 @@ def _list(client: Client, count: int) -> float:
     """Return the milliseconds needed to list *count* VMs, as the median of 21 requests."""
     wanted = {"kernel": client.call("GET", "vms/first")["kernel"], "start": False}
     have = len(client.call("GET", "vms")["vms"])
-    say = _say("machines")
+    say = _say("VMs")
     for number in range(have, count):
         client.task("POST", "vms", {"name": f"vm-{number}", **wanted})
         if number % 100 == 0:

@@ -35,10 +35,9 @@ _INSTALLED = Path("/usr/lib/postgresql")
 
 
 def program(name: str) -> Path:
-    """Return the path of a PostgreSQL executable; Debian installs them per version, off PATH.
+    """Return the path of a PostgreSQL executable; raise BenchError if it is not installed.
 
-    Raises:
-      BenchError: it is not installed.
+    Debian installs them in one directory per version, none on PATH.
     """
     versions = sorted(
         (path for path in _INSTALLED.glob("*/bin") if (path / name).exists()),

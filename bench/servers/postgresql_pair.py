@@ -5,7 +5,7 @@
         pair.promote()       # the standby is the primary now, and alone
         pair.rejoin()        # the old primary becomes its standby
 
-Who is allowed to write is not decided here: no server is stopped by another's promotion.
+There is no fencing: promoting one server does not stop the other.
 """
 
 from __future__ import annotations

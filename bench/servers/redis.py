@@ -57,11 +57,7 @@ class RedisServer:
         durable: bool = False,
         config: Sequence[str] = (),
     ) -> None:
-        """Start the server and wait until it responds.
-
-        Raises:
-          BenchError: it is not installed, or did not start.
-        """
+        """Start the server and wait until it responds; raise BenchError if it does not."""
         self._program = program("redis-server", "redis-server")
         self.directory = Path(tempfile.mkdtemp(prefix="redis-"))
         self.tls = Tls(self.directory / "tls") if tls else None
@@ -90,11 +86,7 @@ class RedisServer:
         return self._process.pid
 
     def start(self) -> None:
-        """Start the server on its previous port, unless running, and wait until it responds.
-
-        Raises:
-          BenchError: it did not start.
-        """
+        """Start the server on its previous port unless it is running; raise BenchError on failure."""
         if self._process is not None:
             return
         again = self.port

@@ -4,8 +4,8 @@
         os.environ.update(hsm.environment)
         load(hsm.module)
 
-The module is a shared library and no process: :meth:`SoftHsm.remove` stands for pulling the hardware
-out, and :meth:`SoftHsm.insert` for putting it back. Everything here blocks.
+SoftHSM is a shared library, not a process. :meth:`SoftHsm.remove` and :meth:`SoftHsm.insert`
+simulate unplugging and reconnecting the hardware. All calls block.
 """
 
 from __future__ import annotations
@@ -30,11 +30,7 @@ _MODULES = (
 
 
 def module() -> Path:
-    """Return the path of the SoftHSM shared library.
-
-    Raises:
-      BenchError: it is not installed.
-    """
+    """Return the path of the SoftHSM library; raise BenchError if it is not installed."""
     for path in _MODULES:
         if path.exists():
             return path
