@@ -124,11 +124,7 @@ class Ends:
 
 @contextlib.contextmanager
 def paired(place: Place) -> Iterator[Ends]:
-    """Two fresh processes at the ends of *place*, killed at the end of the block.
-
-    Raises:
-      BenchError: a process did not start.
-    """
+    """Start a sender and a receiver at the ends of *place* until exit, or raise BenchError."""
     ends = Ends(place)
     try:
         yield ends

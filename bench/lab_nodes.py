@@ -164,11 +164,9 @@ class LabNode:
 
 @contextlib.contextmanager
 def nodes(directory: Path, *sites: Site) -> Iterator[list[LabNode]]:
-    """A fresh node at each of *sites*, READY, with its files below *directory*; killed and its files
-    removed at the end.
+    """Start a node for each of *sites* and wait until all are READY, or raise BenchError.
 
-    Raises:
-      BenchError: a node did not start.
+    On exit the nodes are killed and their files below *directory* removed.
     """
     authority = Authority()
     with contextlib.ExitStack() as stack:

@@ -1,10 +1,9 @@
-"""The event loop's worst stall in a node's process, watched from another one.
+"""Measure the worst event loop stall of a node from another process.
 
-:class:`Instrument` runs inside the node (see ``instrumented_node.py``) and notes each new worst in a file
-that both processes map; :class:`Meter` is the watching side. Two things are told apart:
-
-* *step*: how long one task ran without yielding (a blocking call, or too much work).
-* *late*: how late the loop woke up (a long step, a thread holding the GIL, or a busy host).
+:class:`Instrument` runs inside the node (see ``instrumented_node.py``) and records two maxima in a
+memory-mapped file that :class:`StallMeter` reads. *step* is how long one task ran without yielding
+(a blocking call, or too much work). *late* is how late the loop woke up (a long step, a thread
+holding the GIL, or a busy host).
 """
 
 from __future__ import annotations

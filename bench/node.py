@@ -123,11 +123,7 @@ class Boot:
         raise BenchError("cannot read the node's resident memory (VmRSS)")
 
     def stop(self) -> float:
-        """SIGTERM; seconds until the process is gone.
-
-        Raises:
-          BenchError: the node did not exit, or its exit code was not 0.
-        """
+        """Stop the node with SIGTERM and return the seconds taken; raise BenchError if unclean."""
         began = time.monotonic()
         self.process.send_signal(signal.SIGTERM)
         readable, _, _ = select.select([self._pidfd], [], [], _DEADLINE)

@@ -36,11 +36,7 @@ class Finished:
 
 
 def program(name: str, package: str) -> str:
-    """Where the program *name* is.
-
-    Raises:
-      BenchError: it is not installed; the message names Debian's *package*.
-    """
+    """Return the path of executable *name*, or raise BenchError naming Debian's *package*."""
     found = shutil.which(name)
     if found is None:
         raise BenchError(f"{name} is not installed (Debian: apt-get install {package})")
@@ -155,11 +151,7 @@ class Measured:
         return self.wait(timeout, successful=False)
 
     def wait_output(self, word: str, timeout: float) -> str:
-        """Wait until it has printed *word*, and return all it has printed.
-
-        Raises:
-          BenchError: the process exited first, or *timeout* seconds passed.
-        """
+        """Wait for the process to print *word* and return its output, or raise BenchError."""
         give_up = time.monotonic() + timeout
         while word not in (said := self.output()):
             if self.ended(_POLL_SECONDS) or time.monotonic() > give_up:
@@ -167,10 +159,9 @@ class Measured:
         return said
 
     def wait_childless(self, timeout: float) -> None:
-        """Wait until it has waited for all its children, which then count as its CPU time.
+        """Wait until the process has reaped its children, so that their CPU time counts.
 
-        Raises:
-          BenchError: a child remains after *timeout* seconds.
+        Raises BenchError after *timeout* seconds.
         """
         children = Path(f"/proc/{self._process.pid}/task/{self._process.pid}/children")
         give_up = time.monotonic() + timeout

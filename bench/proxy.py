@@ -1,19 +1,12 @@
 """A loopback TCP proxy that injects latency, rate limits and network faults.
 
-    with Proxy(("127.0.0.1", 5432), rtt=0.025) as proxy:
-        connect_to(proxy.port)
-        proxy.reset_connections()
-        proxy.mode("silent")     # accepts, forwards nothing; data is buffered
-        proxy.mode("pass")       # resumes forwarding
+It runs in a separate process, so that it does not load or block the one being measured.
 
-It runs in a process of its own, so that neither its work nor its waits are the measured process's.
+*rtt* is the client's round-trip time in seconds, half in each direction, without reordering. A
+client's first bytes are delayed by one more *rtt* to emulate the TCP handshake.
 
-*rtt* is the round trip a client sees, in seconds: half of it each way, in order. A connection on the
-loopback is made at once, one over a real path after a round trip; so the first bytes a client sends
-are held back for one *rtt* more, which is when a real client could have sent them.
-
-Modes: ``pass`` forwards, ``silent`` accepts and forwards nothing, ``refuse`` does not listen,
-``garbage`` answers whatever comes with bytes that are no protocol. *rate* is bytes a second each way.
+Modes: ``pass`` forwards, ``silent`` accepts and buffers but forwards nothing, ``refuse`` does not
+listen, ``garbage`` responds with invalid bytes. *rate* is bytes per second in each direction.
 """
 
 from __future__ import annotations

@@ -310,9 +310,9 @@ def as_text(result: dict[str, Any]) -> str:
     start, restart = result["start"], result["restart"]
     return "\n".join(
         [
-            f"VM start to ready     {start['seconds']:.3f} s, bare QEMU {start['bare_seconds']:.3f} s: "
+            f"VM start to ready    {start['seconds']:.3f} s, bare QEMU {start['bare_seconds']:.3f} s: "
             f"{start['ratio_to_bare']:.3f}",
-            f"list VMs     {result['list_1000_ms']:.1f} ms",
+            f"list VMs             {result['list_1000_ms']:.1f} ms",
             f"node memory          {result['node_mib_per_vm']:.3f} MiB per running VM",
             f"node restarts        {restart['restarts']} with {restart['vms']} running VMs, {restart['pids_changed']} changed a VM's PID, {restart['seconds']:.2f} s each",
         ]

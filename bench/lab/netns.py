@@ -147,20 +147,11 @@ class Namespace:
             raise LabError(f"{self.name}: setns: {os.strerror(ctypes.get_errno())}")
 
     def configure(self, *lines: str) -> None:
-        """Each line is a command of `ip`, such as ``link set lo up``; all are run in here.
-
-        Raises:
-          LabError: a command failed; later ones were not run.
-        """
+        """Run each line as an `ip` command in the namespace; raise LabError at the first failure."""
         run(["ip", "-n", self.name, "-batch", "-"], text="\n".join(lines))
 
     def sysctl(self, values: Mapping[str, str | int]) -> None:
-        """Set the kernel's parameters below net/, which each namespace has for itself:
-        ``{"net.ipv4.tcp_congestion_control": "cubic"}``.
-
-        Raises:
-          LabError: a parameter is unknown or its value invalid.
-        """
+        """Set this namespace's ``net.*`` kernel parameters; raise LabError if one is invalid."""
         with self.entered():
             for key, value in values.items():
                 try:

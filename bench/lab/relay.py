@@ -44,11 +44,7 @@ Way = Literal["ab", "ba", "both"]
 
 
 def binary() -> Path:
-    """The relay's program, compiled where that was not done for these sources and this compiler.
-
-    Raises:
-      LabError: compilation failed.
-    """
+    """Return the relay binary's path, compiling it unless cached; raise LabError on failure."""
     command = [*shlex.split(os.environ.get("CC", "cc")), *_FLAGS]
     digest = hashlib.sha256(" ".join(command).encode())
     for source in (*_SOURCES, "relay_link.h"):
@@ -199,11 +195,7 @@ class Relay:
     def __init__(
         self, a: Namespace, b: Namespace, *, device: str = "wan0", mtu: int = 1500, seed: int = 1
     ) -> None:
-        """Starts it, with no delay, loss or cap; the devices have no address yet.
-
-        Raises:
-          LabError: the relay failed to compile or start.
-        """
+        """Start the relay with no delay, loss, rate limit or addresses, or raise LabError."""
         self.settings = {"ab": Settings(), "ba": Settings()}
         self.mtu = mtu
         self._received = b""
@@ -246,10 +238,9 @@ class Relay:
         self._process.wait(_DEADLINE)
 
     def change(self, way: Way = "both", **values: Unpack[Change]) -> None:
-        """Change settings of one way or both while packets flow; a lower delay reorders nothing.
+        """Change the settings of one or both directions; lowering the delay reorders nothing.
 
-        Raises:
-          LabError: a value is out of range; that direction is left unchanged.
+        An out-of-range value raises LabError and leaves that direction unchanged.
         """
         for name in ("ab", "ba"):
             if way in (name, "both"):
@@ -281,11 +272,10 @@ class Relay:
         self._command("police none")
 
     def set_flow(self, number: int, state: FlowState) -> None:
-        """Black-hole a flow (its packets vanish, those in flight too), reset it (both ends get a
-        TCP reset now, and one for whatever they send later), or open it again.
+        """Black-hole, reset or reopen TCP connection *number*; raise LabError if it is unknown.
 
-        Raises:
-          LabError: the flow is unknown.
+        Black-holing also drops packets in flight. Resetting sends both ends a TCP reset, now and
+        for every later packet.
         """
         self._command(f"flow {number} {state.value}")
 
@@ -359,11 +349,9 @@ class WanPath:
     relay: Relay
 
     def missed(self) -> tuple[int, int]:
-        """Packets lost before the relay saw them, because it came too late to read the device: of
-        a, of b. Where this is not 0 the machine was too busy for what was measured.
+        """Return the packets dropped by the TUN devices of a and b before the relay read them.
 
-        Raises:
-          LabError: the device no longer exists.
+        Non-zero means the host was too busy to measure. Raises LabError if a device is missing.
         """
         counts = []
         for namespace in (self.a, self.b):
@@ -384,15 +372,12 @@ def join(
     seed: int = 1,
     congestion: str | None = None,
 ) -> WanPath:
-    """Join two namespaces of *lab* by a relay with addresses of its own network; *back* is the way
-    from *b* to *a*, like the other one if None. It ends with the lab.
+    """Connect two namespaces through a relay on its own subnet, until the lab closes.
 
-    *congestion* names the algorithm of TCP on this path, for programs that do not choose one
-    themselves. It is set with the route: a namespace's default may only be one that the host allows
-    to everybody.
-
-    Raises:
-      LabError: the relay did not start, or a setting is out of range.
+    *back* configures the direction from *b* to *a* (default: *settings*). *congestion* is the
+    path's default TCP congestion control. It is set on the route, because a namespace's default is
+    limited to the algorithms that the host allows unprivileged users. Raises LabError if the relay
+    does not start or a setting is out of range.
     """
     address_a, address_b = lab.subnet()
     relay = lab.enter(Relay(a, b, device=device, mtu=mtu, seed=seed))
@@ -430,12 +415,10 @@ def wan(
     congestion: str | None = None,
     **values: Unpack[Change],
 ) -> Iterator[WanPath]:
-    """A laboratory of two namespaces `a` and `b` with one relay between them; *values* are those
-    of `Settings` and hold both ways, unless *back* says otherwise for the way from b to a (so a
-    round trip is twice *delay_ms*).
+    """Create a lab of two namespaces, `a` and `b`, joined by an emulated WAN path.
 
-    Raises:
-      LabError: the lab is unavailable (`netns.unavailable_reason`), or a setting is invalid.
+    *values* are `Settings` for both directions (so the RTT is twice *delay_ms*), unless *back*
+    overrides b to a. Raises LabError if the lab is unavailable or a setting is invalid.
     """
     with Lab() as lab:
         a, b = lab.namespace("a"), lab.namespace("b")

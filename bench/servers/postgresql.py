@@ -96,7 +96,7 @@ class PostgreSQL:
             self._remove()
             raise
 
-    # --- Setup -----------------------------------------------------------------------------------
+    # --- Setup ------------------------------------------------------------------------------------
 
     def _make(self, settings: dict[str, str], durable: bool, through: int | None) -> None:
         self.directory.chmod(0o755)
@@ -164,7 +164,7 @@ class PostgreSQL:
         if self._user is not None:
             os.chown(path, self._user.pw_uid, self._user.pw_gid)
 
-    # --- Lifecycle - ------------------------------------------------------------------------------
+    # --- Lifecycle --------------------------------------------------------------------------------
 
     @property
     def pid(self) -> int:
@@ -177,11 +177,7 @@ class PostgreSQL:
         return self._process is not None and self._process.poll() is None
 
     def start(self, *, wait: bool = True) -> None:
-        """Start it on the data that are there; with *wait*, return when it takes connections.
-
-        Raises:
-          BenchError: the server did not start.
-        """
+        """Start the server; with *wait*, block until it takes connections or raise BenchError."""
         with self.log.open("ab") as output:
             self._process = subprocess.Popen(
                 [str(program("postgres")), "-D", str(self.data)],
@@ -249,19 +245,14 @@ class PostgreSQL:
                 os.kill(process, number)
 
     def promote(self) -> None:
-        """Make a standby a server of its own; returns when it takes changes.
-
-        Raises:
-          BenchError: the server is not a running standby.
-        """
+        """Promote this standby and wait until it accepts writes; raise BenchError on failure."""
         self._run("pg_ctl", "promote", "--pgdata", str(self.data), "--wait", "--silent")
 
     def follow(self, primary: PostgreSQL, *, through: int | None = None) -> None:
-        """Make this one, which has ended, a standby of *primary*, a former standby of its own: what it
-        wrote that the other never got is undone (``pg_rewind``). :meth:`start` it afterwards.
+        """Turn this stopped server into a standby of *primary*, its former standby.
 
-        Raises:
-          BenchError: the servers share no history, or the required WAL is missing.
+        ``pg_rewind`` discards writes that *primary* never received. Call :meth:`start` afterwards.
+        Raises BenchError if the servers share no history or the required WAL is missing.
         """
         # Before PostgreSQL 16 a promoted server reports the old timeline until its first
         # checkpoint, and nothing would be rewound.
@@ -276,11 +267,7 @@ class PostgreSQL:
         self.write(self.data / "postgresql.conf", self._configuration)
 
     def set(self, name: str, value: str) -> None:
-        """A setting for this and all later starts, taken at once where it can be.
-
-        Raises:
-          BenchError: the server is unavailable or rejects the setting.
-        """
+        """Change a server setting persistently and reload; raise BenchError on failure."""
         self.psql(f"ALTER SYSTEM SET {name} = '{value}'", database="postgres")
         self.reload()
 
@@ -293,7 +280,7 @@ class PostgreSQL:
         """Make the server reload its configuration and certificates."""
         os.kill(self.pid, signal.SIGHUP)
 
-    # --- Clients --------------------------------------------------------------------------------
+    # --- Clients ----------------------------------------------------------------------------------
 
     @property
     def log(self) -> Path:
@@ -315,11 +302,7 @@ class PostgreSQL:
         )
 
     def psql(self, sql: str, *, database: str = DATABASE) -> str:
-        """Run *sql* as the superuser; what it prints, one row a line, columns by ``|``.
-
-        Raises:
-          BenchError: the statement failed.
-        """
+        """Run *sql* as the superuser; return ``|``-separated columns, or raise BenchError."""
         command = [str(program("psql")), self.dsn(database=database), "-qAtX"]
         result = subprocess.run(
             [*command, "-v", "ON_ERROR_STOP=1", "-c", sql],
@@ -338,7 +321,7 @@ class PostgreSQL:
         self.psql(f'DROP DATABASE IF EXISTS "{name}" WITH (FORCE)', database="postgres")
         self.psql(f'CREATE DATABASE "{name}"', database="postgres")
 
-    # --- Helpers---------------------------------------------------------------------------------
+    # --- Helpers ----------------------------------------------------------------------------------
 
     def _run(self, name: str, *arguments: str, **variables: str) -> None:
         result = subprocess.run(

@@ -107,12 +107,7 @@ class PostgresqlPair:
             way.cut()
 
     def rejoin(self) -> None:
-        """The former primary follows the present one; returns when it has all, and when commits wait
-        for it where they shall.
-
-        Raises:
-          BenchError: replication did not start.
-        """
+        """Make the former primary a standby and wait until it replicates, or raise BenchError."""
         for way in self._ways.values():
             way.mode("pass")
         self.standby.kill()
