@@ -47,7 +47,7 @@ static uint8_t *try_decode(int id, const uint8_t *coded, size_t coded_size, size
 }
 
 static void check_round_trip(int id, int level, const uint8_t *head, const uint8_t *content,
-                               size_t size)
+                             size_t size)
 {
     size_t capacity = size + size / 255 + 512;
     size_t offset = (size_t)head[3] << 8 | head[4];
@@ -86,7 +86,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
         return 0;
     id = data[0] % NC_CODEC_COUNT;
     level = data[0] / NC_CODEC_COUNT % 17 + (id == NC_CODEC_LZ4 ? 1 : NC_CODEC_LEVEL_MIN);
-    free(try_decode(id, data + HEADER_BYTES, size - HEADER_BYTES, 1 + ((size_t)data[1] << 8 | data[2])));
+    free(try_decode(id, data + HEADER_BYTES, size - HEADER_BYTES,
+                    1 + ((size_t)data[1] << 8 | data[2])));
     check_round_trip(id, level, data, data + HEADER_BYTES, size - HEADER_BYTES);
     return 0;
 }

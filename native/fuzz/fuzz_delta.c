@@ -38,8 +38,7 @@ static uint8_t *alloc_filled(size_t size, const uint8_t *bytes, size_t count)
     return result;
 }
 
-static void check_decode(const uint8_t *delta, size_t delta_size, const uint8_t *base,
-                                   size_t size)
+static void check_decode(const uint8_t *delta, size_t delta_size, const uint8_t *base, size_t size)
 {
     uint8_t *exact = alloc_filled(delta_size, delta, delta_size);
     uint8_t *place = alloc_filled(size, base, size);

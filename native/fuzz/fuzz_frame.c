@@ -85,7 +85,8 @@ static void check_frame_limits(const struct nc_frame *frame, uint32_t max_chunk)
 
 static void check_header(const uint8_t *header, uint32_t seed, uint32_t max_chunk)
 {
-    int sealed = get_be32(header + CHECKSUM_OFFSET) == nc_crc32_tables(seed, header, CHECKSUM_OFFSET);
+    int sealed =
+        get_be32(header + CHECKSUM_OFFSET) == nc_crc32_tables(seed, header, CHECKSUM_OFFSET);
     uint8_t again[NC_FRAME_HEADER_BYTES];
     struct nc_frame frame;
     struct nc_err err = {0};

@@ -6,14 +6,14 @@
 #define NC_ERR_TABLE(X)                                                                            \
     X(OK, "success")                                                                               \
     X(MEMORY, "out of memory")                                                                     \
-    X(UNAVAILABLE, "not available on this host")                                                \
+    X(UNAVAILABLE, "not available on this host")                                                   \
     X(DENIED, "not permitted")                                                                     \
     X(INVALID, "invalid argument")                                                                 \
     X(NOT_FOUND, "not found")                                                                      \
-    X(LIMIT, "buffer too small")                                                             \
+    X(LIMIT, "buffer too small")                                                                   \
     X(SYSTEM, "system call failed")                                                                \
-    X(PROTOCOL, "protocol violation by the peer")                                                     \
-    X(INTEGRITY, "tag or checksum mismatch")                                                \
+    X(PROTOCOL, "protocol violation by the peer")                                                  \
+    X(INTEGRITY, "tag or checksum mismatch")                                                       \
     X(CLOSED, "closed")                                                                            \
     X(TIMEOUT, "timed out")
 

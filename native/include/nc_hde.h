@@ -64,17 +64,17 @@ struct nc_hde_chooser {
     double cores;     /* threads that encode for the link now */
     double link;      /* estimated wire bytes per nanosecond */
     bool link_known;
-    bool glimpsed;      /* `link` is a provisional estimate from nc_hde_glimpse */
+    bool provisional;   /* `link` is a provisional estimate from nc_hde_glimpse */
     bool encoder_bound; /* in the last window */
     bool raised;        /* `link` was raised above the measured rate as a probe */
     double raised_to;
     uint64_t hold_ns; /* back-off after a failed probe */
     uint64_t hold_until_ns;
-    struct nc_hde_cost content; /* per content byte: reading, checksum */
-    struct nc_hde_cost wire;    /* per wire byte: sealing, sending */
-    struct nc_hde_cost crowd;   /* wall time per CPU time: contention */
-    double machine;             /* this host's encoding time relative to the defaults */
-    double truth[NC_HDE_RUNGS]; /* observed goodput / predicted goodput */
+    struct nc_hde_cost content;       /* per content byte: reading, checksum */
+    struct nc_hde_cost wire;          /* per wire byte: sealing, sending */
+    struct nc_hde_cost contention;    /* wall time per CPU time: contention */
+    double cpu_factor;                /* this host's encoding time relative to the defaults */
+    double calibration[NC_HDE_RUNGS]; /* observed goodput / predicted goodput */
     double window_bytes[NC_HDE_RUNGS];
     double window_predicted_ns;
     uint32_t windows;

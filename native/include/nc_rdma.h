@@ -19,7 +19,7 @@ struct nc_rdma_options {
     const char *library; /* NULL: libibverbs.so.1 */
     const char *device;  /* NULL or "": the first with an active port */
     int port;            /* 0: the first active one */
-    int gid_index; /* -1: the first IPv4 or global IPv6 RoCE v2 GID, else the first GID */
+    int gid_index;       /* -1: the first IPv4 or global IPv6 RoCE v2 GID, else the first GID */
 };
 
 /* Open an RDMA device and port. UNAVAILABLE: no library, kernel support, device or active port, or

@@ -67,7 +67,7 @@ static int create_guest_ram(const char *id, uint64_t size)
 
 static noreturn void report_and_exit(int report, const char *what, const char *name)
 {
-    char text[MAX_TEXT];
+    char text[MAX_TEXT_BYTES];
     int size = snprintf(text, sizeof text, "cannot %s %.300s: %s", what, name, strerror(errno));
 
     (void)!write(report, text, (size_t)size);
@@ -77,7 +77,7 @@ static noreturn void report_and_exit(int report, const char *what, const char *n
 /* Set up the child's fds: 0 /dev/null, 1 and 2 the log, 3 guest RAM, 4 and up other passed fds. */
 static void setup_child_fds(const struct launch *launch, int memory, int *report)
 {
-    int from[3 + 1 + MAX_PASSED], count = 0;
+    int from[3 + 1 + MAX_PASSED_FDS], count = 0;
     int null = open("/dev/null", O_RDWR | O_CLOEXEC);
     int log = launch->passed_count > 0 ? launch->passed[0] : null;
 
@@ -153,7 +153,7 @@ static noreturn void exec_child(const struct launch *launch, pid_t parent, int m
     report_and_exit(report, "run", launch->argv[0]);
 }
 
-struct child *child_start(const struct launch *launch, char text[static MAX_TEXT])
+struct child *child_start(const struct launch *launch, char text[static MAX_TEXT_BYTES])
 {
     struct child *child;
     int memory = -1, report[2];
@@ -161,15 +161,16 @@ struct child *child_start(const struct launch *launch, char text[static MAX_TEXT
     bool limited;
 
     if (launcher.children_count == MAX_CHILDREN) {
-        (void)snprintf(text, MAX_TEXT, "the launcher's limit of %d processes is reached", MAX_CHILDREN);
+        (void)snprintf(text, MAX_TEXT_BYTES, "the launcher's limit of %d processes is reached",
+                       MAX_CHILDREN);
         return NULL;
     }
     if (launch->ram > 0 && (memory = create_guest_ram(launch->id, launch->ram)) < 0) {
-        (void)snprintf(text, MAX_TEXT, "cannot allocate guest RAM: %s", strerror(errno));
+        (void)snprintf(text, MAX_TEXT_BYTES, "cannot allocate guest RAM: %s", strerror(errno));
         return NULL;
     }
     if (pipe2(report, O_CLOEXEC | O_NONBLOCK) != 0) {
-        (void)snprintf(text, MAX_TEXT, "cannot create a pipe: %s", strerror(errno));
+        (void)snprintf(text, MAX_TEXT_BYTES, "cannot create a pipe: %s", strerror(errno));
         if (memory >= 0)
             (void)close(memory);
         return NULL;
@@ -180,7 +181,7 @@ struct child *child_start(const struct launch *launch, char text[static MAX_TEXT
         exec_child(launch, own, memory, report[1]);
     (void)close(report[1]);
     if (pid < 0) {
-        (void)snprintf(text, MAX_TEXT, "cannot start a process: %s", strerror(errno));
+        (void)snprintf(text, MAX_TEXT_BYTES, "cannot start a process: %s", strerror(errno));
         (void)close(report[0]);
         group_remove(launch->id);
         if (memory >= 0)
@@ -200,13 +201,13 @@ struct child *child_start(const struct launch *launch, char text[static MAX_TEXT
         .deadline = launch->deadline,
     };
     (void)snprintf(child->id, sizeof child->id, "%s", launch->id);
-    watchdog_look();
+    watchdog_check();
     return child;
 }
 
-bool child_settled(struct child *child, char text[static MAX_TEXT])
+bool child_finish_start(struct child *child, char text[static MAX_TEXT_BYTES])
 {
-    ssize_t size = read(child->report, text, MAX_TEXT - 1);
+    ssize_t size = read(child->report, text, MAX_TEXT_BYTES - 1);
 
     (void)close(child->report);
     child->report = -1;
@@ -285,7 +286,7 @@ void children_reap(void)
         }
 }
 
-size_t children_bound(void)
+size_t children_count_bound(void)
 {
     size_t count = 0;
 

@@ -42,7 +42,7 @@ bool clients_listen(const char *path)
            chmod(path, 0666) == 0 && listen(launcher.listener, MAX_CLIENTS) == 0;
 }
 
-uid_t client_user(int client, pid_t *ret_pid)
+uid_t client_get_uid(int client, pid_t *ret_pid)
 {
     struct ucred peer = {.uid = (uid_t)-1, .pid = -1};
     socklen_t size = sizeof peer;
@@ -57,7 +57,7 @@ uid_t client_user(int client, pid_t *ret_pid)
 static bool is_authorized(int client)
 {
     pid_t pid;
-    uid_t user = client_user(client, &pid);
+    uid_t user = client_get_uid(client, &pid);
 
     for (size_t i = 0; i < launcher.children_count; i++)
         if (launcher.children[i].pid == pid && !launcher.children[i].ended)
@@ -72,7 +72,7 @@ static void accept_client(void)
     if (client < 0)
         return;
     if (!is_authorized(client)) {
-        request_answer(client, "error\0denied\0permission denied", 31, -1);
+        request_respond(client, "error\0denied\0permission denied", 31, -1);
         (void)close(client);
         return;
     }
@@ -157,8 +157,8 @@ void clients_serve(const char *path, int linger)
     static struct pollfd fds[3 + MAX_CLIENTS + MAX_CHILDREN];
 
     children_reap();
-    watchdog_look();
-    while (!launcher.retiring || children_bound() > 0) {
+    watchdog_check();
+    while (!launcher.retiring || children_count_bound() > 0) {
         size_t count = fill_poll_fds(fds);
         int ready = poll(fds, count, linger >= 0 && is_idle() ? linger * 1000 : -1);
 
@@ -175,13 +175,13 @@ void clients_serve(const char *path, int linger)
                 if (!handle_signals())
                     return;
             } else if (fds[i].fd == launcher.timer) {
-                watchdog_look();
+                watchdog_check();
             } else if (fds[i].fd == launcher.listener) {
                 accept_client();
             } else if (is_client(fds[i].fd)) {
                 request_serve(fds[i].fd);
             } else if ((child = find_child_by_report(fds[i].fd)) != NULL) {
-                request_started(child);
+                request_finish_start(child);
             }
         }
     }

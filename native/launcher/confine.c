@@ -129,34 +129,35 @@ static void allow_installation(int ruleset, const char *program, uint64_t suppor
     }
 }
 
-int confine_prepare(const struct launch *launch, const char **ret_wrong)
+int confine_prepare(const struct launch *launch, const char **ret_failed_path)
 {
     long version = syscall(SYS_landlock_create_ruleset, NULL, (size_t)0, GET_VERSION);
     uint64_t supported = supported_rights(version);
     struct ruleset attributes = {.files = supported, .scoped = version >= 6 ? 3 : 0};
     int ruleset;
 
-    *ret_wrong = NULL;
+    *ret_failed_path = NULL;
     if (version < 1) /* The kernel lacks Landlock. */
         return -1;
     ruleset = (int)syscall(SYS_landlock_create_ruleset, &attributes, sizeof attributes, 0U);
     if (ruleset < 0) {
-        *ret_wrong = "any path (Landlock ruleset creation failed)";
+        *ret_failed_path = "any path (Landlock ruleset creation failed)";
         return -1;
     }
     for (size_t i = 0; i < sizeof system_files / sizeof system_files[0]; i++)
         (void)allow_path(ruleset, system_files[i].path, system_files[i].allowed & supported);
     if (strchr(launch->argv[0], '/') != NULL)
         allow_installation(ruleset, launch->argv[0], supported);
-    if (strcmp(launch->directory, "/") != 0 && !allow_path(ruleset, launch->directory, USE & supported))
-        *ret_wrong = launch->directory;
+    if (strcmp(launch->directory, "/") != 0 &&
+        !allow_path(ruleset, launch->directory, USE & supported))
+        *ret_failed_path = launch->directory;
     for (size_t i = 0; i < launch->options_count; i++) {
         const char *option = launch->options[i];
         bool write = strncmp(option, "rw=", 3) == 0;
 
         if ((write || strncmp(option, "ro=", 3) == 0) &&
             !allow_path(ruleset, option + 3, (write ? USE : READ) & supported))
-            *ret_wrong = option + 3;
+            *ret_failed_path = option + 3;
     }
     return ruleset;
 }

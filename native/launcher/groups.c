@@ -136,11 +136,13 @@ bool group_create(const struct launch *launch)
 {
     char name[NAME_SIZE];
 
-    if (root < 0 || (mkdirat(root, format_cgroup_name(launch->id, name), 0755) != 0 && errno != EEXIST))
+    if (root < 0 ||
+        (mkdirat(root, format_cgroup_name(launch->id, name), 0755) != 0 && errno != EEXIST))
         return false;
     (void)write_cgroup_file(name, "pids.max", "4096");
     return (launch->memory_max != NULL || launch->cpu_max != NULL) &&
-           write_cgroup_file(name, "memory.max", launch->memory_max != NULL ? launch->memory_max : "max") &&
+           write_cgroup_file(name, "memory.max",
+                             launch->memory_max != NULL ? launch->memory_max : "max") &&
            write_cgroup_file(name, "cpu.max", launch->cpu_max != NULL ? launch->cpu_max : "max");
 }
 

@@ -60,15 +60,14 @@ int kvm_probe(void)
     vcpu = ioctl(vm, KVM_CREATE_VCPU, 0);
     size = ioctl(kvm, KVM_GET_VCPU_MMAP_SIZE, 0);
     if (vcpu < 0 || size < (int)sizeof *run)
-        return report_failure("processor");
+        return report_failure("vCPU");
     run = mmap(NULL, (size_t)size, PROT_READ | PROT_WRITE, MAP_SHARED, vcpu, 0);
     if (run == MAP_FAILED || ioctl(vcpu, KVM_GET_SREGS, &segments) != 0)
-        return report_failure("processor");
+        return report_failure("vCPU");
     segments.cs.base = 0;
     segments.cs.selector = 0;
-    if (ioctl(vcpu, KVM_SET_SREGS, &segments) != 0 ||
-        ioctl(vcpu, KVM_SET_REGS, &registers) != 0)
-        return report_failure("processor");
+    if (ioctl(vcpu, KVM_SET_SREGS, &segments) != 0 || ioctl(vcpu, KVM_SET_REGS, &registers) != 0)
+        return report_failure("vCPU");
     begin = now_us();
     if (ioctl(vcpu, KVM_RUN, 0) != 0)
         return report_failure("run");

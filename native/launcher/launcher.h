@@ -15,18 +15,18 @@
 #include <stdnoreturn.h>
 #include <sys/types.h>
 
-/* Bump on each behaviour change, so that a node replaces an older running launcher. */
+/* Bump on each change, so that a node replaces an older running launcher. */
 #define LAUNCHER_VERSION 3
 
 enum {
     MAX_CHILDREN = 4096,
     MAX_CLIENTS = 64,
-    MAX_PACKET = 131072,
+    MAX_PACKET_BYTES = 131072,
     MAX_FIELDS = 2048,
-    MAX_PASSED = 16,
-    MAX_TEXT = 512,
+    MAX_PASSED_FDS = 16,
+    MAX_TEXT_BYTES = 512,
     ID_SIZE = 65,
-    LISTED_AT_ONCE = 500,
+    LIST_PAGE_ENTRIES = 500,
 };
 
 struct child {
@@ -37,11 +37,11 @@ struct child {
     int status;       /* From waitpid(2), once ended. */
     bool ended;
     bool limited;
-    int memory; /* Descriptor of the guest's memory, or -1. */
-    int report; /* Pipe that carries an exec error or closes on success; then -1. */
-    int client; /* The client waiting for that result, or -1. */
-    bool bound; /* Dies with the launcher, which is its watchdog. */
-    bool held;  /* Frozen at its deadline. */
+    int memory;        /* Descriptor of the guest's memory, or -1. */
+    int report;        /* Pipe that carries an exec error or closes on success; then -1. */
+    int client;        /* The client waiting for that result, or -1. */
+    bool bound;        /* Dies with the launcher, which is its watchdog. */
+    bool frozen;       /* Frozen at its deadline. */
     uint64_t deadline; /* Milliseconds of CLOCK_BOOTTIME; 0: none. */
 };
 
@@ -92,22 +92,22 @@ extern struct launcher launcher;
 /* children.c */
 struct child *child_find(const char *id);
 /* Fork a child and return it before its exec completes, or NULL with the reason in text. */
-struct child *child_start(const struct launch *launch, char text[static MAX_TEXT]);
+struct child *child_start(const struct launch *launch, char text[static MAX_TEXT_BYTES]);
 /* Return whether the child's exec succeeded; if not, remove it and put the reason in text. */
-bool child_settled(struct child *child, char text[static MAX_TEXT]);
+bool child_finish_start(struct child *child, char text[static MAX_TEXT_BYTES]);
 void child_remove(struct child *child);
 /* Remove an ended child named output-…: only its output matters, not its exit status. */
 void child_forget_output(struct child *child);
 void children_reap(void);
 /* Count the running processes that would die with the launcher. */
-size_t children_bound(void);
+size_t children_count_bound(void);
 /* Signal a process started by an earlier launcher, identified by pid and start time. */
 bool orphan_signal(pid_t pid, uint64_t started, int number);
 
 /* confine.c */
-/* Build the Landlock ruleset for confine(), or return -1 if unsupported. ret_wrong is set to a path
- * that could not be allowed (with errno), or to NULL. */
-int confine_prepare(const struct launch *launch, const char **ret_wrong);
+/* Build the Landlock ruleset for confine(), or return -1 if unsupported. ret_failed_path is set to
+ * a path that could not be allowed (with errno), or to NULL. */
+int confine_prepare(const struct launch *launch, const char **ret_failed_path);
 /* Irreversibly sandbox this process and its descendants. */
 bool confine(int ruleset);
 
@@ -122,15 +122,15 @@ void group_remove(const char *id);
 
 /* requests.c */
 void request_serve(int client);
-void request_started(struct child *child);
-void request_answer(int client, const char *bytes, size_t size, int descriptor);
+void request_finish_start(struct child *child);
+void request_respond(int client, const char *bytes, size_t size, int descriptor);
 
 /* clients.c */
 bool clients_listen(const char *path);
 /* Serve clients on the socket `path` until told to exit, or until idle (no clients or processes)
  * for `linger` seconds if that is not negative. */
 void clients_serve(const char *path, int linger);
-uid_t client_user(int client, pid_t *ret_pid);
+uid_t client_get_uid(int client, pid_t *ret_pid);
 void client_close(int client);
 
 /* supervisor.c. Both return an exit status; path is the launcher's socket. */
@@ -145,9 +145,9 @@ int upgrade(const char *program, int client);
 bool upgrade_resume(int state);
 
 /* watchdog.c */
-uint64_t watchdog_now(void);
+uint64_t watchdog_now_ms(void);
 /* Freeze the children whose deadline has passed and arm the timer for the next one. */
-void watchdog_look(void);
+void watchdog_check(void);
 /* Set a child's deadline; returns false if it has ended or would outlive the launcher. */
 bool watchdog_set(struct child *child, uint64_t deadline);
 

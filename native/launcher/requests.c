@@ -17,11 +17,11 @@ struct request {
     int client;
     char *fields[MAX_FIELDS + 1];
     size_t count;
-    int passed[MAX_PASSED];
+    int passed[MAX_PASSED_FDS];
     size_t passed_count;
 };
 
-void request_answer(int client, const char *bytes, size_t size, int descriptor)
+void request_respond(int client, const char *bytes, size_t size, int descriptor)
 {
     union {
         struct cmsghdr header;
@@ -44,16 +44,16 @@ void request_answer(int client, const char *bytes, size_t size, int descriptor)
 }
 
 __attribute__((format(printf, 3, 4))) static void send_error(int client, const char *code,
-                                                         const char *format, ...)
+                                                             const char *format, ...)
 {
-    char text[MAX_TEXT + 32];
+    char text[MAX_TEXT_BYTES + 32];
     int size = snprintf(text, 32, "error%c%s", 0, code) + 1;
     va_list arguments;
 
     va_start(arguments, format);
-    size += vsnprintf(text + size, MAX_TEXT, format, arguments);
+    size += vsnprintf(text + size, MAX_TEXT_BYTES, format, arguments);
     va_end(arguments);
-    request_answer(client, text, size < (int)sizeof text ? (size_t)size : sizeof text - 1, -1);
+    request_respond(client, text, size < (int)sizeof text ? (size_t)size : sizeof text - 1, -1);
 }
 
 static size_t format_child(const struct child *child, char *text, size_t size)
@@ -78,23 +78,23 @@ static void serve_hello(const struct request *request)
                         (int)getpid(), 0, identity->change ? identity->uid : geteuid(), 0,
                         identity->change ? identity->gid : getegid());
 
-    request_answer(request->client, text, (size_t)size, -1);
+    request_respond(request->client, text, (size_t)size, -1);
 }
 
 /* List one page of children after the given number; the client repeats until none is left. */
 static void serve_list(const struct request *request)
 {
-    static char text[LISTED_AT_ONCE * 192];
+    static char text[LIST_PAGE_ENTRIES * 192];
     uint64_t after = request->count > 1 ? strtoull(request->fields[1], NULL, 10) : 0;
     size_t size = 2, listed = 0;
 
     memcpy(text, "ok", 2);
-    for (size_t i = 0; i < launcher.children_count && listed < LISTED_AT_ONCE; i++)
+    for (size_t i = 0; i < launcher.children_count && listed < LIST_PAGE_ENTRIES; i++)
         if (launcher.children[i].number > after) {
             size += format_child(&launcher.children[i], text + size, sizeof text - size);
             listed++;
         }
-    request_answer(request->client, text, size, -1);
+    request_respond(request->client, text, size, -1);
 }
 
 static struct child *require_child(const struct request *request)
@@ -115,7 +115,7 @@ static void serve_memory(const struct request *request)
     if (child->memory < 0)
         send_error(request->client, "unknown", "the process has no guest RAM");
     else
-        request_answer(request->client, "ok", 2, child->memory);
+        request_respond(request->client, "ok", 2, child->memory);
 }
 
 /* Signal a child. Fields: name, signal and optionally pid and start time (for orphans). */
@@ -126,7 +126,7 @@ static void serve_kill(const struct request *request)
     if (request->count == 5 && child_find(request->fields[1]) == NULL &&
         orphan_signal(atoi(request->fields[3]), strtoull(request->fields[4], NULL, 10),
                       atoi(request->fields[2]))) {
-        request_answer(request->client, "ok", 2, -1);
+        request_respond(request->client, "ok", 2, -1);
         return;
     }
     if ((child = require_child(request)) == NULL)
@@ -135,14 +135,14 @@ static void serve_kill(const struct request *request)
     if (child->ended || request->count < 3 || kill(child->pid, atoi(request->fields[2])) != 0)
         send_error(request->client, "unknown", "the process has exited or the signal is invalid");
     else
-        request_answer(request->client, "ok", 2, -1);
+        request_respond(request->client, "ok", 2, -1);
 }
 
 /* Set one deadline (ms of CLOCK_BOOTTIME; 0: none) for the named children. The response lists those
  * it was applied to. */
 static void serve_watch(const struct request *request)
 {
-    static char text[MAX_PACKET + 2];
+    static char text[MAX_PACKET_BYTES + 2];
     size_t size = 2;
 
     if (request->count < 2) {
@@ -156,8 +156,8 @@ static void serve_watch(const struct request *request)
         if (child != NULL && watchdog_set(child, strtoull(request->fields[1], NULL, 10)))
             size += (size_t)snprintf(text + size, sizeof text - size, "%c%s", 0, child->id);
     }
-    watchdog_look();
-    request_answer(request->client, text, size, -1);
+    watchdog_check();
+    request_respond(request->client, text, size, -1);
 }
 
 static void serve_forget(const struct request *request)
@@ -167,11 +167,12 @@ static void serve_forget(const struct request *request)
     if (child == NULL)
         return;
     if (!child->ended) {
-        send_error(request->client, "exists", "the process is still running (pid %d)", (int)child->pid);
+        send_error(request->client, "exists", "the process is still running (pid %d)",
+                   (int)child->pid);
         return;
     }
     child_remove(child);
-    request_answer(request->client, "ok", 2, -1);
+    request_respond(request->client, "ok", 2, -1);
 }
 
 static bool id_is_valid(const char *id)
@@ -231,7 +232,7 @@ static void serve_start(struct request *request)
 {
     struct launch launch;
     struct child *child;
-    char text[MAX_TEXT];
+    char text[MAX_TEXT_BYTES];
     const char *missing = parse_launch(request, &launch);
 
     if (missing != NULL) {
@@ -240,7 +241,8 @@ static void serve_start(struct request *request)
     }
     child = child_find(launch.id);
     if (child != NULL && !child->ended) {
-        send_error(request->client, "exists", "the process is already running (pid %d)", (int)child->pid);
+        send_error(request->client, "exists", "the process is already running (pid %d)",
+                   (int)child->pid);
         return;
     }
     if (child != NULL)
@@ -252,32 +254,33 @@ static void serve_start(struct request *request)
         child->client = request->client;
 }
 
-void request_started(struct child *child)
+void request_finish_start(struct child *child)
 {
-    char text[MAX_TEXT];
+    char text[MAX_TEXT_BYTES];
     int client = child->client;
     size_t size;
 
     child->client = -1;
-    if (!child_settled(child, text)) {
+    if (!child_finish_start(child, text)) {
         send_error(client, "failed", "%s", text);
         return;
     }
     memcpy(text, "ok", 2);
     size = 2 + format_child(child, text + 2, sizeof text - 2);
     child_forget_output(child);
-    request_answer(client, text, size, -1);
+    request_respond(client, text, size, -1);
 }
 
 static void serve_upgrade(const struct request *request)
 {
     const char *program = request->count > 1 ? request->fields[1] : launcher.program;
     pid_t pid;
-    uid_t user = client_user(request->client, &pid);
+    uid_t user = client_get_uid(request->client, &pid);
 
     /* A user who may only start guests must not replace the launcher's executable. */
     if (request->count > 1 && user != 0 && user != geteuid()) {
-        send_error(request->client, "denied", "only root or the launcher's user may name a program");
+        send_error(request->client, "denied",
+                   "only root or the launcher's user may name a program");
         return;
     }
     (void)upgrade(program, request->client);
@@ -288,10 +291,10 @@ static void serve_upgrade(const struct request *request)
 static void serve_retire(const struct request *request)
 {
     char text[32];
-    int size = snprintf(text, sizeof text, "ok%c%zu", 0, children_bound());
+    int size = snprintf(text, sizeof text, "ok%c%zu", 0, children_count_bound());
 
     launcher.retiring = true;
-    request_answer(request->client, text, (size_t)size, -1);
+    request_respond(request->client, text, (size_t)size, -1);
 }
 
 static void dispatch_request(struct request *request)
@@ -332,13 +335,13 @@ static void collect_passed_fds(struct request *request, struct msghdr *message)
 
 void request_serve(int client)
 {
-    static char packet[MAX_PACKET + 1];
+    static char packet[MAX_PACKET_BYTES + 1];
     static struct request request;
     union {
         struct cmsghdr header;
-        char bytes[CMSG_SPACE(MAX_PASSED * sizeof(int))];
+        char bytes[CMSG_SPACE(MAX_PASSED_FDS * sizeof(int))];
     } control;
-    struct iovec part = {.iov_base = packet, .iov_len = MAX_PACKET};
+    struct iovec part = {.iov_base = packet, .iov_len = MAX_PACKET_BYTES};
     struct msghdr message = {.msg_iov = &part,
                              .msg_iovlen = 1,
                              .msg_control = &control,
@@ -362,8 +365,9 @@ void request_serve(int client)
         request.fields[request.count++] = field;
     request.fields[request.count] = NULL;
     if ((message.msg_flags & (MSG_TRUNC | MSG_CTRUNC)) != 0 || request.count == MAX_FIELDS)
-        send_error(client, "invalid", "a request is limited to %d bytes, %d fields and %d descriptors",
-               MAX_PACKET, MAX_FIELDS - 1, MAX_PASSED);
+        send_error(client, "invalid",
+                   "a request is limited to %d bytes, %d fields and %d descriptors",
+                   MAX_PACKET_BYTES, MAX_FIELDS - 1, MAX_PASSED_FDS);
     else
         dispatch_request(&request);
     for (size_t i = 0; i < request.passed_count; i++)

@@ -66,7 +66,7 @@ static pid_t get_launcher_pid(const char *path)
     pid_t pid = -1;
 
     if (connection >= 0) {
-        (void)client_user(connection, &pid);
+        (void)client_get_uid(connection, &pid);
         (void)close(connection);
     }
     return pid;
@@ -75,7 +75,7 @@ static pid_t get_launcher_pid(const char *path)
 /* Send the launcher a request. Returns the number after "ok" (0 if none), or prints why and -1. */
 static long send_request(const char *path, const char *request, const char *argument)
 {
-    char packet[sizeof launcher.program + 32], response[MAX_TEXT + 64] = "";
+    char packet[sizeof launcher.program + 32], response[MAX_TEXT_BYTES + 64] = "";
     int size = argument == NULL ? snprintf(packet, sizeof packet, "%s", request)
                                 : snprintf(packet, sizeof packet, "%s%c%s", request, 0, argument);
     int connection = connect_unix(path, SOCK_SEQPACKET);

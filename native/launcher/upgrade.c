@@ -47,7 +47,7 @@ static int write_state(int client)
                       (unsigned long long)child->number, (int)child->pid,
                       (unsigned long long)child->started, child->status, child->ended,
                       child->limited, child->memory, child->report, child->client, child->bound,
-                      child->held, (unsigned long long)child->deadline);
+                      child->frozen, (unsigned long long)child->deadline);
     }
     (void)fprintf(file, "asked %d\n", client);
     if (fclose(file) != 0 || lseek(state, 0, SEEK_SET) != 0) {
@@ -80,12 +80,12 @@ static void parse_child_line(const char *line)
 {
     struct child child = {.memory = -1, .report = -1, .client = -1};
     unsigned long long number, started, deadline = 0;
-    int pid, ended, limited, bound = 0, held = 0;
+    int pid, ended, limited, bound = 0, frozen = 0;
 
     if (launcher.children_count == MAX_CHILDREN ||
         sscanf(line, "child %64s %llu %d %llu %d %d %d %d %d %d %d %d %llu", child.id, &number,
                &pid, &started, &child.status, &ended, &limited, &child.memory, &child.report,
-               &child.client, &bound, &held, &deadline) < 10)
+               &child.client, &bound, &frozen, &deadline) < 10)
         return;
     child.number = number;
     child.pid = pid;
@@ -93,7 +93,7 @@ static void parse_child_line(const char *line)
     child.ended = ended != 0;
     child.limited = limited != 0;
     child.bound = bound != 0;
-    child.held = held != 0;
+    child.frozen = frozen != 0;
     child.deadline = deadline;
     launcher.children[launcher.children_count++] = child;
 }
@@ -119,6 +119,6 @@ bool upgrade_resume(int state)
     (void)fclose(file);
     launcher.last_number = last;
     set_all_inheritable(false);
-    request_answer(client, "ok", 2, -1);
+    request_respond(client, "ok", 2, -1);
     return launcher.listener >= 0;
 }

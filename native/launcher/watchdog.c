@@ -10,7 +10,7 @@
 /* Once a process's deadline passes, another host may start its VM. The watchdog therefore freezes
  * it at the deadline, even if the node has died. The node later renews the deadline or kills it. */
 
-uint64_t watchdog_now(void)
+uint64_t watchdog_now_ms(void)
 {
     struct timespec now;
 
@@ -40,19 +40,19 @@ static void arm_timer(uint64_t deadline)
     (void)timerfd_settime(launcher.timer, TFD_TIMER_ABSTIME, &when, NULL);
 }
 
-void watchdog_look(void)
+void watchdog_check(void)
 {
-    uint64_t now = watchdog_now(), next = 0, count;
+    uint64_t now = watchdog_now_ms(), next = 0, count;
 
     if (launcher.timer >= 0)
         (void)!read(launcher.timer, &count, sizeof count);
     for (size_t i = 0; i < launcher.children_count; i++) {
         struct child *child = &launcher.children[i];
 
-        if (child->ended || child->deadline == 0 || child->held)
+        if (child->ended || child->deadline == 0 || child->frozen)
             continue;
         if (child->deadline <= now)
-            child->held = kill(child->pid, SIGSTOP) == 0;
+            child->frozen = kill(child->pid, SIGSTOP) == 0;
         else if (next == 0 || child->deadline < next)
             next = child->deadline;
     }
@@ -65,9 +65,9 @@ bool watchdog_set(struct child *child, uint64_t deadline)
     if (child->ended || !child->bound)
         return false;
     child->deadline = deadline;
-    if (child->held && (deadline == 0 || deadline > watchdog_now())) {
+    if (child->frozen && (deadline == 0 || deadline > watchdog_now_ms())) {
         (void)kill(child->pid, SIGCONT);
-        child->held = false;
+        child->frozen = false;
     }
     return true;
 }

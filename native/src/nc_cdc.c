@@ -27,8 +27,9 @@ static void init_gear_table(void)
 
 int nc_cdc_check(const struct nc_cdc *cdc, struct nc_err *err)
 {
-    if (cdc->minimum < WINDOW_BYTES || cdc->average < MIN_AVERAGE_BYTES || cdc->minimum > cdc->average ||
-        cdc->average > cdc->maximum || cdc->maximum > MAX_BLOCK_BYTES)
+    if (cdc->minimum < WINDOW_BYTES || cdc->average < MIN_AVERAGE_BYTES ||
+        cdc->minimum > cdc->average || cdc->average > cdc->maximum ||
+        cdc->maximum > MAX_BLOCK_BYTES)
         return nc_err_set(err, NC_ERR_INVALID, 0,
                           "invalid block sizes (minimum %u, maximum %u, average %u): need 64 <= "
                           "minimum <= average <= maximum <= 2^30 and average >= 256",
@@ -37,7 +38,8 @@ int nc_cdc_check(const struct nc_cdc *cdc, struct nc_err *err)
 }
 
 /* Return the first block boundary in (at, to], or 0. *hash is the rolling hash at `at`. */
-static size_t find_boundary(const uint8_t *data, size_t at, size_t to, uint64_t limit, uint64_t *hash)
+static size_t find_boundary(const uint8_t *data, size_t at, size_t to, uint64_t limit,
+                            uint64_t *hash)
 {
     uint64_t value = *hash;
 
@@ -78,7 +80,8 @@ size_t nc_cdc_cut(const struct nc_cdc *cdc, const uint8_t *data, size_t size, bo
     if (end > cdc->minimum) {
         for (size_t at = cdc->minimum - WINDOW_BYTES; at < cdc->minimum; at++)
             hash = (hash << 1) + gear[data[at]];
-        cut = find_boundary(data, cdc->minimum, middle, UINT64_C(1) << (64 - bits - NORM_BITS), &hash);
+        cut = find_boundary(data, cdc->minimum, middle, UINT64_C(1) << (64 - bits - NORM_BITS),
+                            &hash);
         if (cut == 0)
             cut = find_boundary(data, middle, end, UINT64_C(1) << (64 - bits + NORM_BITS), &hash);
         if (cut != 0)

@@ -110,7 +110,8 @@ static int zstd_encode(struct nc_codec *codec, int level, const uint8_t *content
 
 /* Validate a zstd frame before decoding. The library does not report window or dictionary, so parse
  * the header (RFC 8878, 3.1.1.1): magic (4), descriptor (1), window (0 or 1), ... */
-static int zstd_check_frame(const uint8_t *coded, size_t coded_size, size_t size, struct nc_err *err)
+static int zstd_check_frame(const uint8_t *coded, size_t coded_size, size_t size,
+                            struct nc_err *err)
 {
     static const uint8_t magic[4] = {0x28, 0xb5, 0x2f, 0xfd};
     unsigned long long declared;
@@ -226,9 +227,8 @@ static int lz4_decode(const uint8_t *coded, size_t coded_size, uint8_t *ret_cont
 static int check_size_and_load(int id, size_t size, struct nc_err *err)
 {
     if (size == 0 || size > NC_CODEC_MAX_CONTENT)
-        return nc_err_set(err, NC_ERR_INVALID, 0,
-                          "codec input must be 1 to %zu bytes, not %zu", NC_CODEC_MAX_CONTENT,
-                          size);
+        return nc_err_set(err, NC_ERR_INVALID, 0, "codec input must be 1 to %zu bytes, not %zu",
+                          NC_CODEC_MAX_CONTENT, size);
     return nc_codec_load(id, NULL, err);
 }
 
@@ -316,7 +316,7 @@ static int resolve_zstd_symbols(struct nc_err *err)
     int code;
 
 #define X(name, type, parameters)                                                                  \
-    code = resolve_symbol(zstd.library.handle, #name, &zstd.name, err);                                      \
+    code = resolve_symbol(zstd.library.handle, #name, &zstd.name, err);                            \
     if (code != NC_ERR_OK)                                                                         \
         return code;
     NC_CODEC_ZSTD_SYMBOLS(X)
@@ -331,7 +331,7 @@ static int resolve_lz4_symbols(struct nc_err *err)
     int code;
 
 #define X(name, type, parameters)                                                                  \
-    code = resolve_symbol(lz4.library.handle, #name, &lz4.name, err);                                        \
+    code = resolve_symbol(lz4.library.handle, #name, &lz4.name, err);                              \
     if (code != NC_ERR_OK)                                                                         \
         return code;
     NC_CODEC_LZ4_SYMBOLS(X)

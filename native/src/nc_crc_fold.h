@@ -5,8 +5,8 @@
  * another of the same remainder. So a 128-bit block A at a distance of D bits before the block B is
  * removed by adding A * x^D mod P to B: two carry-less multiplications instead of a byte loop.
  *
- * Bytes are loaded in memory order, least significant bit first, so bit i of a 64-bit half stands for
- * x^(63 - i). The half at the lower address, L, counts x^64 times the other, H:
+ * Bytes are loaded in memory order, least significant bit first, so bit i of a 64-bit half stands
+ * for x^(63 - i). The half at the lower address, L, counts x^64 times the other, H:
  *
  *     A * x^D = L * x^(D + 64) + H * x^D
  *
@@ -38,11 +38,11 @@ uint32_t nc_crc_state_tables(uint32_t state, const uint8_t *data, size_t size);
 
 #if defined(__x86_64__)
 #define NC_CRC_FOLDING 1
-/* Any size; inputs below NC_CRC_PCLMUL_LEAST use the table kernel. */
-#define NC_CRC_PCLMUL_LEAST 64
+/* Any size; inputs below NC_CRC_PCLMUL_MIN_BYTES use the table kernel. */
+#define NC_CRC_PCLMUL_MIN_BYTES 64
 uint32_t nc_crc_state_pclmul(uint32_t state, const uint8_t *data, size_t size);
-/* Any size; inputs below NC_CRC_VPCLMUL_LEAST use the pclmul kernel. */
-#define NC_CRC_VPCLMUL_LEAST 512
+/* Any size; inputs below NC_CRC_VPCLMUL_MIN_BYTES use the pclmul kernel. */
+#define NC_CRC_VPCLMUL_MIN_BYTES 512
 uint32_t nc_crc_state_vpclmul(uint32_t state, const uint8_t *data, size_t size);
 uint32_t nc_crc_state_vpclmul256(uint32_t state, const uint8_t *data, size_t size);
 #else

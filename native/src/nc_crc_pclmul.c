@@ -34,7 +34,7 @@ PCLMUL uint32_t nc_crc_state_pclmul(uint32_t state, const uint8_t *data, size_t 
     __m128i a, b, c, d;
     uint8_t rest[16];
 
-    if (size < NC_CRC_PCLMUL_LEAST)
+    if (size < NC_CRC_PCLMUL_MIN_BYTES)
         return nc_crc_state_tables(state, data, size);
     a = _mm_xor_si128(load_block(data), _mm_cvtsi32_si128((int)state));
     b = load_block(data + 16);
@@ -68,7 +68,7 @@ VPCLMUL uint32_t nc_crc_state_vpclmul(uint32_t state, const uint8_t *data, size_
     __m512i a, b, c, d;
     uint8_t rest[256];
 
-    if (size < NC_CRC_VPCLMUL_LEAST)
+    if (size < NC_CRC_VPCLMUL_MIN_BYTES)
         return nc_crc_state_pclmul(state, data, size);
     a = _mm512_xor_si512(_mm512_loadu_si512(data),
                          _mm512_zextsi128_si512(_mm_cvtsi32_si128((int)state)));
@@ -106,13 +106,14 @@ VPCLMUL256 uint32_t nc_crc_state_vpclmul256(uint32_t state, const uint8_t *data,
     __m256i lanes[LANES];
     uint8_t rest[STRIDE_BYTES];
 
-    if (size < NC_CRC_VPCLMUL_LEAST)
+    if (size < NC_CRC_VPCLMUL_MIN_BYTES)
         return nc_crc_state_pclmul(state, data, size);
 #pragma GCC unroll 8
     for (size_t i = 0; i < LANES; i++)
         lanes[i] = load_wide(data, i);
     lanes[0] = _mm256_xor_si256(lanes[0], _mm256_zextsi128_si256(_mm_cvtsi32_si128((int)state)));
-    for (data += STRIDE_BYTES, size -= STRIDE_BYTES; size >= STRIDE_BYTES; data += STRIDE_BYTES, size -= STRIDE_BYTES) {
+    for (data += STRIDE_BYTES, size -= STRIDE_BYTES; size >= STRIDE_BYTES;
+         data += STRIDE_BYTES, size -= STRIDE_BYTES) {
 #pragma GCC unroll 4
         for (size_t line = 0; line < STRIDE_BYTES; line += 64)
             _mm_prefetch((const char *)data + PREFETCH_BYTES + line, _MM_HINT_T0);

@@ -210,7 +210,7 @@ static int hmac(const struct libcrypto *libcrypto, const void *key, size_t key_s
 }
 
 static int hkdf_expand(const struct libcrypto *libcrypto, const uint8_t *prk, const void *info,
-                  size_t info_size, uint8_t *ret_key, size_t size, struct nc_err *err)
+                       size_t info_size, uint8_t *ret_key, size_t size, struct nc_err *err)
 {
     /* Block i is the MAC of block i-1, the info and i: one buffer holds the three. */
     uint8_t message[NC_CRYPTO_HASH_BYTES + MAX_INFO_BYTES + 1];
@@ -251,11 +251,11 @@ int nc_hkdf_expand(const uint8_t prk[NC_CRYPTO_HASH_BYTES], const void *info, si
     if (code != NC_ERR_OK)
         return code;
     return hkdf_expand(atomic_load_explicit(&loaded, memory_order_acquire), prk, info, info_size,
-                  ret_key, size, err);
+                       ret_key, size, err);
 }
 
 static int hkdf_extract(const struct libcrypto *libcrypto, const void *salt, size_t salt_size,
-                   const void *material, size_t size, uint8_t *ret_prk, struct nc_err *err)
+                        const void *material, size_t size, uint8_t *ret_prk, struct nc_err *err)
 {
     /* RFC 5869: an absent salt is all zeros. */
     static const uint8_t zeros[NC_CRYPTO_HASH_BYTES];
@@ -273,8 +273,8 @@ int nc_hkdf_extract(const void *salt, size_t salt_size, const void *material, si
 
     if (code != NC_ERR_OK)
         return code;
-    return hkdf_extract(atomic_load_explicit(&loaded, memory_order_acquire), salt, salt_size, material,
-                   size, ret_prk, err);
+    return hkdf_extract(atomic_load_explicit(&loaded, memory_order_acquire), salt, salt_size,
+                        material, size, ret_prk, err);
 }
 
 /* --- Loading --------------------------------------------------------------------------------- */
@@ -315,18 +315,18 @@ static int gcm_self_test(const struct libcrypto *libcrypto)
     int passed;
 
     passed = aead_open(libcrypto, key, iv, 1, &sealer, NULL) == NC_ERR_OK &&
-            aead_open(libcrypto, key, iv, 0, &opener, NULL) == NC_ERR_OK &&
-            nc_aead_seal(sealer, 0, aad, sizeof aad, plaintext, sizeof plaintext, bytes, actual, NULL) ==
-                NC_ERR_OK &&
-            memcmp(bytes, sealed, sizeof sealed) == 0 && memcmp(actual, tag, sizeof tag) == 0 &&
-            nc_aead_unseal(opener, 0, aad, sizeof aad, bytes, sizeof bytes, bytes, actual, NULL) ==
-                NC_ERR_OK &&
-            memcmp(bytes, plaintext, sizeof plaintext) == 0;
+             aead_open(libcrypto, key, iv, 0, &opener, NULL) == NC_ERR_OK &&
+             nc_aead_seal(sealer, 0, aad, sizeof aad, plaintext, sizeof plaintext, bytes, actual,
+                          NULL) == NC_ERR_OK &&
+             memcmp(bytes, sealed, sizeof sealed) == 0 && memcmp(actual, tag, sizeof tag) == 0 &&
+             nc_aead_unseal(opener, 0, aad, sizeof aad, bytes, sizeof bytes, bytes, actual, NULL) ==
+                 NC_ERR_OK &&
+             memcmp(bytes, plaintext, sizeof plaintext) == 0;
     if (passed) {
         /* A library that accepts every tag would pass all of the above. */
         actual[15] ^= 1;
         passed = nc_aead_unseal(opener, 0, aad, sizeof aad, sealed, sizeof sealed, bytes, actual,
-                               NULL) == NC_ERR_INTEGRITY;
+                                NULL) == NC_ERR_INTEGRITY;
     }
     nc_aead_close(sealer);
     nc_aead_close(opener);
@@ -350,7 +350,8 @@ static int hkdf_self_test(const struct libcrypto *libcrypto)
     memset(material, 0x0b, sizeof material);
     return hkdf_extract(libcrypto, salt, sizeof salt, material, sizeof material, prk, NULL) ==
                NC_ERR_OK &&
-           hkdf_expand(libcrypto, prk, info, sizeof info, actual, sizeof actual, NULL) == NC_ERR_OK &&
+           hkdf_expand(libcrypto, prk, info, sizeof info, actual, sizeof actual, NULL) ==
+               NC_ERR_OK &&
            memcmp(actual, expected, sizeof actual) == 0;
 }
 
@@ -377,7 +378,7 @@ static int load_library(const char *soname, struct libcrypto *libcrypto, struct 
                           reason != NULL ? reason : "cannot load libcrypto");
     }
 #define X(name, type, parameters)                                                                  \
-    code = resolve_symbol(libcrypto->library, #name, &libcrypto->name, err);                                 \
+    code = resolve_symbol(libcrypto->library, #name, &libcrypto->name, err);                       \
     if (code != NC_ERR_OK)                                                                         \
         goto fail;
     NC_CRYPTO_SYMBOLS(X)

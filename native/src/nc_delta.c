@@ -142,8 +142,8 @@ INLINE bool put_words(struct writer *writer, size_t from, size_t end)
     return true;
 }
 
-INLINE size_t encode_delta(diff_mask_fn *diff_mask, const uint8_t *content, const uint8_t *base, size_t size,
-                     uint8_t *ret_delta, size_t capacity)
+INLINE size_t encode_delta(diff_mask_fn *diff_mask, const uint8_t *content, const uint8_t *base,
+                           size_t size, uint8_t *ret_delta, size_t capacity)
 {
     struct writer writer = {content, base, size, 0, ret_delta, ret_delta + capacity};
     uint64_t before = 0; /* whether the last word differed */
@@ -243,8 +243,8 @@ static int validate_delta(const uint8_t *delta, size_t delta_size, size_t size, 
 
         if (!get_varint(&in, end, size - at, &zeros) || (zeros == 0 && !first))
             return nc_err_set(err, NC_ERR_INTEGRITY, 0,
-                              "invalid zero run in %zu-byte delta at offset %zu of %zu",
-                              delta_size, at, size);
+                              "invalid zero run in %zu-byte delta at offset %zu of %zu", delta_size,
+                              at, size);
         at += zeros;
         if (at == size)
             break;
@@ -275,7 +275,7 @@ INLINE void copy_unchanged(uint8_t *out, const uint8_t *base, size_t size, size_
 /* Write base XOR literals to out, which may equal base. Bytes past `size` get the base's value.
  * `room` is the accessible length of all three buffers. */
 INLINE void xor_literals(uint8_t *out, const uint8_t *base, const uint8_t *literals, size_t size,
-                  size_t room)
+                         size_t room)
 {
     size_t at = 0;
 
@@ -315,7 +315,7 @@ int nc_delta_decode(const uint8_t *delta, size_t delta_size, const uint8_t *base
             break;
         (void)get_varint(&in, end, size - at, &count);
         xor_literals(ret_content + at, base + at, in, count,
-              size - at < (size_t)(end - in) ? size - at : (size_t)(end - in));
+                     size - at < (size_t)(end - in) ? size - at : (size_t)(end - in));
         at += count;
         in += count;
     }

@@ -141,7 +141,7 @@ static const char *validate_content(const struct nc_frame *frame, uint32_t max_c
             return "payload size does not match content plus checksum";
     } else {
         uint32_t min_size = NC_FRAME_CHECKSUM_BYTES +
-                         ((frame->flags & NC_FRAME_DELTA) != 0 ? NC_FRAME_DELTA_BYTES : 0);
+                            ((frame->flags & NC_FRAME_DELTA) != 0 ? NC_FRAME_DELTA_BYTES : 0);
 
         if (frame->wire_size <= min_size)
             return "encoded content is empty";
@@ -166,11 +166,11 @@ static const char *validate_marker(const struct nc_frame *frame, uint32_t wire_s
     return NULL;
 }
 
-static const char *validate_control(const struct nc_frame *frame, uint32_t min_size, uint32_t max_size,
-                                    uint32_t unit)
+static const char *validate_control(const struct nc_frame *frame, uint32_t min_size,
+                                    uint32_t max_size, uint32_t unit)
 {
-    if (frame->wire_size < min_size || frame->wire_size > max_size || frame->wire_size % unit != 0 ||
-        frame->raw_size != 0)
+    if (frame->wire_size < min_size || frame->wire_size > max_size ||
+        frame->wire_size % unit != 0 || frame->raw_size != 0)
         return "invalid payload size for the frame type";
     if (frame->object != 0 || frame->generation != 0 || frame->offset != 0)
         return "control frame names an object";
@@ -220,8 +220,8 @@ int nc_frame_read(const uint8_t header[NC_FRAME_HEADER_BYTES], uint32_t seed, ui
         return nc_err_set(err, NC_ERR_PROTOCOL, 0, "invalid frame magic %08x",
                           get_be32(wire.magic));
     if (wire.version != NC_FRAME_VERSION)
-        return nc_err_set(err, NC_ERR_PROTOCOL, 0, "unsupported frame version %u, expected %d", wire.version,
-                          NC_FRAME_VERSION);
+        return nc_err_set(err, NC_ERR_PROTOCOL, 0, "unsupported frame version %u, expected %d",
+                          wire.version, NC_FRAME_VERSION);
     if (get_be32(wire.check) != nc_crc32(seed, &wire, offsetof(struct wire_header, check)))
         return nc_err_set(err, NC_ERR_PROTOCOL, 0,
                           "frame header checksum mismatch: corrupt or from another link");

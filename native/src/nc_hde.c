@@ -114,10 +114,10 @@ void nc_hde_open(struct nc_hde_chooser *chooser, uint32_t allowed, double link)
     chooser->hold_ns = MIN_HOLD_NS;
     chooser->content = (struct nc_hde_cost){COST_BYTES, 0.15 * COST_BYTES};
     chooser->wire = (struct nc_hde_cost){COST_BYTES, 0.4 * COST_BYTES};
-    chooser->crowd = (struct nc_hde_cost){CONTENTION_SEED_NS, CONTENTION_SEED_NS};
-    chooser->machine = 1;
+    chooser->contention = (struct nc_hde_cost){CONTENTION_SEED_NS, CONTENTION_SEED_NS};
+    chooser->cpu_factor = 1;
     for (int rung = 0; rung < NC_HDE_RUNGS; rung++)
-        chooser->truth[rung] = 1;
+        chooser->calibration[rung] = 1;
     for (int class = 0; class < NC_HDE_CLASSES; class++) {
         for (int rung = 0; rung < NC_HDE_RUNGS; rung++) {
             struct nc_hde_known *known = &chooser->known[class][rung];
@@ -155,7 +155,7 @@ static int nearest_measured(const struct nc_hde_chooser *chooser, int content_cl
 
 /* Return a rung's measured speed and ratio, or defaults scaled by a measured neighbour. */
 static struct nc_hde_known estimate_rung(const struct nc_hde_chooser *chooser, int content_class,
-                                    int rung)
+                                         int rung)
 {
     struct nc_hde_known known = chooser->known[content_class][rung];
     int neighbour;
@@ -164,7 +164,7 @@ static struct nc_hde_known estimate_rung(const struct nc_hde_chooser *chooser, i
         return known;
     neighbour = nearest_measured(chooser, content_class, rung);
     if (neighbour == NC_HDE_RAW) {
-        known.encode_ns *= chooser->machine;
+        known.encode_ns *= chooser->cpu_factor;
     } else {
         const struct nc_hde_known *other = &chooser->known[content_class][neighbour];
         double gained = default_ratio(content_class, neighbour) - 1;
@@ -179,9 +179,9 @@ static struct nc_hde_known estimate_rung(const struct nc_hde_chooser *chooser, i
 }
 
 /* Return the CPU contention: wall time per unit of CPU time. */
-static double crowd(const struct nc_hde_chooser *chooser)
+static double cpu_contention(const struct nc_hde_chooser *chooser)
 {
-    return chooser->crowd.ns / chooser->crowd.bytes;
+    return chooser->contention.ns / chooser->contention.bytes;
 }
 
 /* Predict goodput for the given link rate and an encoder `speedup` times as fast as estimated. */
@@ -189,10 +189,10 @@ static double goodput_at(const struct nc_hde_chooser *chooser, int content_class
                          double speedup, double link)
 {
     const struct nc_hde_known known = estimate_rung(chooser, content_class, rung);
-    double encoders =
-        chooser->truth[rung] * chooser->cores /
-        (known.encode_ns * crowd(chooser) / speedup + chooser->content.ns / chooser->content.bytes +
-         chooser->wire.ns / chooser->wire.bytes / known.ratio);
+    double encoders = chooser->calibration[rung] * chooser->cores /
+                      (known.encode_ns * cpu_contention(chooser) / speedup +
+                       chooser->content.ns / chooser->content.bytes +
+                       chooser->wire.ns / chooser->wire.bytes / known.ratio);
 
     link *= known.ratio;
     return encoders < link ? encoders : link;
@@ -207,12 +207,13 @@ double nc_hde_goodput(const struct nc_hde_chooser *chooser, int content_class, i
  * a fast link: the best rung for the midpoint may be poor at both. */
 static double score_rung(const struct nc_hde_chooser *chooser, int content_class, int rung)
 {
-    double spread = chooser->glimpsed ? EARLY_SPREAD : LINK_SPREAD;
+    double spread = chooser->provisional ? EARLY_SPREAD : LINK_SPREAD;
 
     if (chooser->link_known)
         return nc_hde_goodput(chooser, content_class, rung);
     /* Without any measurement, do not spend several times the CPU to save a few per cent. */
-    if (!chooser->glimpsed && rung > NC_HDE_ZSTD_3 && (chooser->allowed >> NC_HDE_ZSTD_3 & 1) != 0)
+    if (!chooser->provisional && rung > NC_HDE_ZSTD_3 &&
+        (chooser->allowed >> NC_HDE_ZSTD_3 & 1) != 0)
         return 0;
     return sqrt(goodput_at(chooser, content_class, rung, 1, chooser->link / spread) *
                 goodput_at(chooser, content_class, rung, 1, chooser->link * spread));
@@ -317,8 +318,9 @@ void nc_hde_learn(struct nc_hde_chooser *chooser, int content_class, int rung, s
 
     if (rung == NC_HDE_RAW)
         return; /* costs nothing, gains nothing */
-    add_cost(&chooser->crowd, encode_ns,
-        clamp(took_ns, encode_ns, MAX_DELAY_FACTOR * encode_ns * crowd(chooser)), CONTENTION_NS);
+    add_cost(&chooser->contention, encode_ns,
+             clamp(took_ns, encode_ns, MAX_DELAY_FACTOR * encode_ns * cpu_contention(chooser)),
+             CONTENTION_NS);
     known->ratio = lerp(known->ratio, ratio, share);
     known->encode_ns = lerp(known->encode_ns, ns, share);
     known->weight = (known->weight + (double)size) * (1 - LEARNING_RATE);
@@ -326,8 +328,9 @@ void nc_hde_learn(struct nc_hde_chooser *chooser, int content_class, int rung, s
     known->trying = false;
     if (known->count < UINT32_MAX)
         known->count++;
-    chooser->machine = clamp(
-        lerp(chooser->machine, ns / default_encode_ns(content_class, rung), 0.1 * confidence), 0.1, 20);
+    chooser->cpu_factor = clamp(
+        lerp(chooser->cpu_factor, ns / default_encode_ns(content_class, rung), 0.1 * confidence),
+        0.1, 20);
 }
 
 void nc_hde_learn_rest(struct nc_hde_chooser *chooser, size_t size, double content_ns, size_t wire,
@@ -343,10 +346,10 @@ void nc_hde_glimpse(struct nc_hde_chooser *chooser, double wire, double busy_ns)
         return;
     /* On a fast link the streams are not all busy at once, which inflates the estimate; its first
      * window ends soon anyway. */
-    if (!chooser->glimpsed && wire / busy_ns >= DEFAULT_BYTES_PER_NS)
+    if (!chooser->provisional && wire / busy_ns >= DEFAULT_BYTES_PER_NS)
         return;
     chooser->link = wire / busy_ns;
-    chooser->glimpsed = true;
+    chooser->provisional = true;
 }
 
 /* Calibrate predicted goodput against an encoder-bound window. The CPUs may be shared, for example
@@ -363,8 +366,8 @@ static void calibrate_goodput(struct nc_hde_chooser *chooser, const struct nc_hd
         /* The chunks decided and those acknowledged in a window are not the same. */
         double seen = window->content / all * chooser->window_predicted_ns / window->ns;
 
-        chooser->truth[rung] =
-            clamp(chooser->truth[rung] * lerp(1, clamp(seen, 0.5, 1.5), 0.3), 0.2, 1.2);
+        chooser->calibration[rung] =
+            clamp(chooser->calibration[rung] * lerp(1, clamp(seen, 0.5, 1.5), 0.3), 0.2, 1.2);
     }
 }
 
@@ -389,9 +392,9 @@ void nc_hde_observe(struct nc_hde_chooser *chooser, const struct nc_hde_window *
                 bool wrong = rate < 0.7 * chooser->raised_to;
 
                 chooser->raised = false;
-                chooser->hold_ns = !wrong                                ? MIN_HOLD_NS
+                chooser->hold_ns = !wrong                               ? MIN_HOLD_NS
                                    : chooser->hold_ns * 2 > MAX_HOLD_NS ? MAX_HOLD_NS
-                                                                         : chooser->hold_ns * 2;
+                                                                        : chooser->hold_ns * 2;
                 chooser->hold_until_ns = wrong ? window->now_ns + chooser->hold_ns : 0;
                 if (wrong)
                     chooser->link = rate;

@@ -12,7 +12,7 @@
 #define MAX_FORWARD_BYTES ((size_t)1 << 18)
 
 /* Image pages that the receiver may have outstanding: enough to keep it busy. */
-#define MAX_AHEAD_PAGES (3 * FOUND_MOST)
+#define MAX_AHEAD_PAGES (3 * MAX_FOUND_PAGES)
 #define POLL_INTERVAL_NS 1000000
 
 /* Page state: sent before, cached as a delta base, charged to the cache budget. */
@@ -70,7 +70,7 @@ int nc_pages_flush(struct coder *c)
     return code == NC_ERR_OK ? submit_batch(c) : code;
 }
 
-int nc_pages_pass(struct coder *c, const uint8_t *data, size_t size)
+int nc_pages_forward(struct coder *c, const uint8_t *data, size_t size)
 {
     if (flush_image_refs(c) != NC_ERR_OK)
         return NC_ERR_CLOSED;
@@ -109,26 +109,26 @@ int nc_pages_pass(struct coder *c, const uint8_t *data, size_t size)
 
 /* --- Pages ------------------------------------------------------------------------------------ */
 
-int nc_pages_begin(struct coder *c, uint64_t size)
+int nc_pages_set_ram_size(struct coder *c, uint64_t size)
 {
     uint8_t *place;
 
-    if (c->held != NULL || size / NC_PAGES_PAGE > UINT32_MAX)
+    if (c->cache != NULL || size / NC_PAGES_PAGE > UINT32_MAX)
         return nc_err_set(c->err, NC_ERR_PROTOCOL, 0,
                           "duplicate or invalid RAM size in the migration stream");
     c->pages = size / NC_PAGES_PAGE;
     /* Only written pages consume memory. */
-    c->held = mmap(NULL, size, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE,
-                   -1, 0);
-    if (c->held == MAP_FAILED) {
-        c->held = NULL;
+    c->cache = mmap(NULL, size, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE,
+                    -1, 0);
+    if (c->cache == MAP_FAILED) {
+        c->cache = NULL;
         return nc_err_set(c->err, NC_ERR_MEMORY, 0, "cannot allocate a %lu-byte page cache", size);
     }
     /* If the budget covers all RAM, use huge pages, which take a third of the time. */
     if (c->budget >= size)
-        (void)madvise(c->held, size, MADV_HUGEPAGE);
-    c->known = calloc(1, c->pages + 1);
-    if (c->known == NULL)
+        (void)madvise(c->cache, size, MADV_HUGEPAGE);
+    c->state = calloc(1, c->pages + 1);
+    if (c->state == NULL)
         return nc_err_set(c->err, NC_ERR_MEMORY, 0, "out of memory for page states");
     place = add_instruction(c, SIZE, 9);
     if (place == NULL)
@@ -148,36 +148,36 @@ int nc_pages_begin(struct coder *c, uint64_t size)
 
 static void cache_page(struct coder *c, uint32_t page, const uint8_t *content)
 {
-    uint8_t *known = &c->known[page];
+    uint8_t *state = &c->state[page];
     /* If the link outruns this host, caching every page costs more than resending some in full. */
-    bool cacheable = *known & SENT || c->batch == NULL || !c->batch->hurried;
+    bool cacheable = *state & SENT || c->batch == NULL || !c->batch->cpu_bound;
 
-    if (*known & SENT && !c->resending) {
+    if (*state & SENT && !c->resending) {
         /* Resent pages are scattered, and the guest may be paused. */
-        (void)madvise(c->held, c->pages * NC_PAGES_PAGE, MADV_NOHUGEPAGE);
+        (void)madvise(c->cache, c->pages * NC_PAGES_PAGE, MADV_NOHUGEPAGE);
         c->resending = true;
     }
-    if (cacheable && !(*known & CHARGED) && c->budget >= NC_PAGES_PAGE) {
+    if (cacheable && !(*state & CHARGED) && c->budget >= NC_PAGES_PAGE) {
         c->budget -= NC_PAGES_PAGE;
-        *known |= CHARGED;
+        *state |= CHARGED;
     }
-    *known |= SENT;
-    if (*known & CHARGED) {
-        memcpy(c->held + (uint64_t)page * NC_PAGES_PAGE, content, NC_PAGES_PAGE);
-        *known |= CACHED;
+    *state |= SENT;
+    if (*state & CHARGED) {
+        memcpy(c->cache + (uint64_t)page * NC_PAGES_PAGE, content, NC_PAGES_PAGE);
+        *state |= CACHED;
     }
 }
 
-int nc_pages_zero(struct coder *c, uint32_t page)
+int nc_pages_put_zero(struct coder *c, uint32_t page)
 {
     uint8_t *place;
 
     COUNT(c->counts->zero_pages, 1);
-    if (!(c->known[page] & SENT))
+    if (!(c->state[page] & SENT))
         return NC_ERR_OK; /* already zero at the destination */
     if (flush_image_refs(c) != NC_ERR_OK)
         return NC_ERR_CLOSED;
-    c->known[page] &= CHARGED;
+    c->state[page] &= CHARGED;
     place = add_instruction(c, ZERO, 5);
     if (place == NULL)
         return NC_ERR_CLOSED;
@@ -204,19 +204,20 @@ static int wait_for_reader(struct coder *c)
 static int try_image_ref(struct coder *c, uint32_t page, const uint8_t *content)
 {
     for (int i = 0; i < c->images; i++) {
-        uint8_t tag[FOUND_TAG];
+        uint8_t tag[FOUND_TAG_BYTES];
         uint8_t *place;
         uint32_t block;
 
         if (c->indexes[i] == NULL || !nc_pages_index_find(c->indexes[i], content, &block, tag))
             continue;
         if (wait_for_reader(c) != NC_ERR_OK ||
-            ((c->found_count == FOUND_MOST || c->found_image != i) && flush_image_refs(c) != NC_ERR_OK))
+            ((c->found_count == MAX_FOUND_PAGES || c->found_image != i) &&
+             flush_image_refs(c) != NC_ERR_OK))
             return -1;
         place = c->found + c->found_count++ * FOUND_BYTES;
         store32(place, page);
         store32(place + 4, block);
-        memcpy(place + 8, tag, FOUND_TAG);
+        memcpy(place + 8, tag, FOUND_TAG_BYTES);
         c->found_image = i;
         c->named_pages++;
         COUNT(c->counts->found_pages, 1);
@@ -225,10 +226,10 @@ static int try_image_ref(struct coder *c, uint32_t page, const uint8_t *content)
     return 0;
 }
 
-int nc_pages_page(struct coder *c, uint32_t page, const uint8_t *content)
+int nc_pages_put_page(struct coder *c, uint32_t page, const uint8_t *content)
 {
-    const uint8_t *held = c->held + (uint64_t)page * NC_PAGES_PAGE;
-    bool resent = c->known[page] & SENT;
+    const uint8_t *cached = c->cache + (uint64_t)page * NC_PAGES_PAGE;
+    bool resent = c->state[page] & SENT;
     uint8_t delta[MAX_DELTA_BYTES];
     uint8_t *place;
     size_t size = 0;
@@ -245,9 +246,9 @@ int nc_pages_page(struct coder *c, uint32_t page, const uint8_t *content)
     }
     if (resent)
         COUNT(c->counts->resent_pages, 1);
-    if (c->known[page] & CACHED) {
-        size = nc_delta_encode(content, held, NC_PAGES_PAGE, delta, sizeof delta);
-        if (size > 0 && size <= 4 && memcmp(content, held, NC_PAGES_PAGE) == 0) {
+    if (c->state[page] & CACHED) {
+        size = nc_delta_encode(content, cached, NC_PAGES_PAGE, delta, sizeof delta);
+        if (size > 0 && size <= 4 && memcmp(content, cached, NC_PAGES_PAGE) == 0) {
             COUNT(c->counts->equal_pages, 1);
             return NC_ERR_OK;
         }
@@ -277,7 +278,7 @@ int nc_pages_page(struct coder *c, uint32_t page, const uint8_t *content)
     return NC_ERR_OK;
 }
 
-int nc_pages_again(struct coder *c, uint32_t page)
+int nc_pages_replay(struct coder *c, uint32_t page)
 {
     uint8_t *place = flush_image_refs(c) == NC_ERR_OK ? add_instruction(c, AGAIN, 5) : NULL;
 
@@ -319,8 +320,8 @@ int nc_pages_coder_close(struct coder *c)
 
     for (int i = 0; i < c->images; i++)
         nc_pages_index_close(c->indexes[i]);
-    if (c->held != NULL)
-        (void)munmap(c->held, c->pages * NC_PAGES_PAGE);
-    free(c->known);
+    if (c->cache != NULL)
+        (void)munmap(c->cache, c->pages * NC_PAGES_PAGE);
+    free(c->state);
     return code;
 }

@@ -8,7 +8,7 @@
 #include "nc_codec.h"
 #include "nc_pages_images.h"
 
-#define MOST_CODERS 6
+#define MAX_CODERS 6
 /* Queued batches beyond one per coder thread. QEMU estimates bandwidth from how fast its stream is
  * read, so more buffering would make it underestimate the downtime. */
 #define SPARE_BATCHES 2
@@ -16,8 +16,8 @@
 struct batch {
     uint8_t *plain; /* BATCH_BYTES */
     size_t filled;
-    size_t resent; /* bytes of `filled` for resent pages */
-    bool hurried;  /* started while the link outran even uncompressed batches */
+    size_t resent;  /* bytes of `filled` for resent pages */
+    bool cpu_bound; /* started while the link outran even uncompressed batches */
 };
 
 /* Link rates in bytes per second. */
@@ -29,7 +29,7 @@ struct wire_rates {
 };
 
 /* Measurements over CODEC_SAMPLE_BATCHES batches. */
-struct codec_look {
+struct codec_sample {
     unsigned int queued; /* batches that found the link busy */
     unsigned int coders;
     double coding; /* average number of busy coder threads */
@@ -45,7 +45,7 @@ struct outbox {
     uint64_t limit; /* bytes per second; 0: none */
     pthread_mutex_t lock;
     pthread_cond_t changed;
-    pthread_t coders[MOST_CODERS];
+    pthread_t coders[MAX_CODERS];
     unsigned int started;
     struct batch *batches;
     unsigned int size;
@@ -56,9 +56,9 @@ struct outbox {
     int code; /* error of the first failed write */
     struct nc_err err;
     size_t rung; /* index into the codec ladder */
-    bool hurried;
-    uint64_t looked;      /* `sent` at the last codec decision */
-    uint64_t looked_ns;   /* time of that decision */
+    bool cpu_bound;
+    uint64_t sampled;     /* `sent` at the last codec decision */
+    uint64_t sampled_ns;  /* time of that decision */
     unsigned int queued;  /* batches since then that found the link busy */
     uint64_t coding_ns;   /* compression time since then, including CPU waits */
     uint64_t free_ns;     /* when the rate limit allows the next byte */
@@ -73,8 +73,8 @@ struct coder {
     struct outbox outbox;
     struct batch *batch;
     size_t for_qemu; /* offset of the last instruction if it is FOR_QEMU, else SIZE_MAX */
-    uint8_t *held;   /* cache of pages as the destination has them */
-    uint8_t *known;
+    uint8_t *cache;  /* cache of pages as the destination has them */
+    uint8_t *state;
     uint64_t pages;
     uint64_t budget;
     bool resending;
@@ -84,16 +84,16 @@ struct coder {
     uint64_t named_pages;
     /* Image references collected for one instruction; flushed before any instruction that could
      * depend on or change those pages. */
-    uint8_t found[FOUND_MOST * FOUND_BYTES];
+    uint8_t found[MAX_FOUND_PAGES * FOUND_BYTES];
     size_t found_count;
     int found_image;
 };
 
 /* Batches between codec decisions. */
-#define CODEC_LOOK 8
+#define CODEC_SAMPLE_BATCHES 8
 
 /* Update the link rates and return 1 for a stronger codec, -1 for a faster one, or 0. */
-int nc_pages_codec_step(struct wire_rates *wire, const struct codec_look *look);
+int nc_pages_codec_step(struct wire_rates *wire, const struct codec_sample *sample);
 
 int nc_pages_outbox_open(struct outbox *box, int to, uint64_t limit, struct nc_pages_counts *counts,
                          struct nc_err *err);
@@ -111,12 +111,12 @@ int nc_pages_coder_close(struct coder *c);
  * failed. */
 int nc_pages_flush(struct coder *c);
 /* Forward raw stream bytes to the destination QEMU. */
-int nc_pages_pass(struct coder *c, const uint8_t *data, size_t size);
+int nc_pages_forward(struct coder *c, const uint8_t *data, size_t size);
 /* Announce the RAM size and allocate the page cache. */
-int nc_pages_begin(struct coder *c, uint64_t size);
-int nc_pages_zero(struct coder *c, uint32_t page);
-int nc_pages_page(struct coder *c, uint32_t page, const uint8_t *content);
+int nc_pages_set_ram_size(struct coder *c, uint64_t size);
+int nc_pages_put_zero(struct coder *c, uint32_t page);
+int nc_pages_put_page(struct coder *c, uint32_t page, const uint8_t *content);
 /* Have the receiver replay a page's record to the destination QEMU. */
-int nc_pages_again(struct coder *c, uint32_t page);
+int nc_pages_replay(struct coder *c, uint32_t page);
 
 #endif

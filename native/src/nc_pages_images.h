@@ -13,10 +13,11 @@
 int nc_pages_nbd_open(int socket, int number, uint64_t *ret_size, struct nc_err *err);
 /* Send a read request. Requests may be pipelined; replies come in any order, matched by
  * `handle`. */
-int nc_pages_nbd_ask(int socket, uint64_t handle, uint64_t offset, size_t size, struct nc_err *err);
+int nc_pages_nbd_request(int socket, uint64_t handle, uint64_t offset, size_t size,
+                         struct nc_err *err);
 /* Read a reply header; the caller then reads the data. SYSTEM: the server's read failed. */
-int nc_pages_nbd_answer(int socket, uint64_t *ret_handle, struct nc_err *err);
-int nc_pages_nbd_data(int socket, uint8_t *ret_data, size_t size, struct nc_err *err);
+int nc_pages_nbd_read_reply(int socket, uint64_t *ret_handle, struct nc_err *err);
+int nc_pages_nbd_read(int socket, uint8_t *ret_data, size_t size, struct nc_err *err);
 
 /* --- The sender's index ----------------------------------------------------------------------- */
 
@@ -28,7 +29,7 @@ void nc_pages_index_close(struct image_index *index);
 const uint8_t *nc_pages_index_key(const struct image_index *index);
 /* Look up the image block whose content equals the given page. */
 bool nc_pages_index_find(const struct image_index *index, const uint8_t *content,
-                         uint32_t *ret_block, uint8_t ret_tag[FOUND_TAG]);
+                         uint32_t *ret_block, uint8_t ret_tag[FOUND_TAG_BYTES]);
 
 /* --- The receiver's image --------------------------------------------------------------------- */
 
@@ -37,8 +38,8 @@ struct image_source;
 int nc_pages_source_open(int socket, int number, struct image_source **ret_source,
                          struct nc_err *err);
 void nc_pages_source_close(struct image_source *source);
-int nc_pages_source_key(struct image_source *source, const uint8_t key[NC_CRYPTO_KEY_BYTES],
-                        struct nc_err *err);
+int nc_pages_source_set_key(struct image_source *source, const uint8_t key[NC_CRYPTO_KEY_BYTES],
+                            struct nc_err *err);
 /* Copy a FOUND instruction's pages into guest RAM. INTEGRITY: the image content differs. */
 int nc_pages_source_copy(struct image_source *source, const uint8_t *found, size_t count,
                          uint8_t *memory, uint64_t pages, struct nc_err *err);

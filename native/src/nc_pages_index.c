@@ -102,11 +102,11 @@ static int read_ranges(struct index_builder *m, int socket, const uint64_t *rang
             size_t piece = end - from < READ_BYTES ? (size_t)(end - from) : READ_BYTES;
             uint64_t handle;
 
-            code = nc_pages_nbd_ask(socket, 0, from, piece, err);
+            code = nc_pages_nbd_request(socket, 0, from, piece, err);
             if (code == NC_ERR_OK)
-                code = nc_pages_nbd_answer(socket, &handle, err);
+                code = nc_pages_nbd_read_reply(socket, &handle, err);
             if (code == NC_ERR_OK)
-                code = nc_pages_nbd_data(socket, m->piece, piece, err);
+                code = nc_pages_nbd_read(socket, m->piece, piece, err);
             if (code == NC_ERR_OK)
                 code = add_blocks(m, from, piece, err);
             from += piece;
@@ -195,8 +195,8 @@ static int read_index(struct image_index *index, int file, struct nc_err *err)
     if (index->entries == NULL)
         return nc_err_set(err, NC_ERR_MEMORY, ENOMEM, "out of memory for an image index");
     while (done < size) {
-        ssize_t got =
-            pread(file, (uint8_t *)index->entries + done, size - done, (off_t)(HEADER_BYTES + done));
+        ssize_t got = pread(file, (uint8_t *)index->entries + done, size - done,
+                            (off_t)(HEADER_BYTES + done));
 
         if (got <= 0)
             return nc_err_set(err, NC_ERR_SYSTEM, errno, "cannot read the image index");
@@ -238,7 +238,7 @@ const uint8_t *nc_pages_index_key(const struct image_index *index)
 }
 
 bool nc_pages_index_find(const struct image_index *index, const uint8_t *content,
-                         uint32_t *ret_block, uint8_t ret_tag[FOUND_TAG])
+                         uint32_t *ret_block, uint8_t ret_tag[FOUND_TAG_BYTES])
 {
     uint8_t tag[NC_CRYPTO_TAG_BYTES];
     const struct entry *found;
@@ -250,6 +250,6 @@ bool nc_pages_index_find(const struct image_index *index, const uint8_t *content
     if (found == NULL)
         return false;
     *ret_block = load32(found->block);
-    memcpy(ret_tag, tag, FOUND_TAG);
+    memcpy(ret_tag, tag, FOUND_TAG_BYTES);
     return true;
 }

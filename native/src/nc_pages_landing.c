@@ -20,49 +20,49 @@
 /* Consecutive failures after which to stop: the host has no huge pages, and trying is slow. */
 #define MAX_COLLAPSE_FAILURES 4
 
-void nc_pages_landing_open(struct landing *landing, uint8_t *memory, uint64_t size)
+void nc_pages_ram_open(struct guest_ram *ram, uint8_t *memory, uint64_t size)
 {
     uint8_t *room;
     void *aligned;
 
-    *landing = (struct landing){.memory = memory, .size = size};
+    *ram = (struct guest_ram){.memory = memory, .size = size};
     /* Clear anything QEMU wrote: the sender omits zero pages. */
     if (madvise(memory, size, MADV_REMOVE) != 0)
         memset(memory, 0, size);
     room = mmap(NULL, size + HUGE_BYTES, PROT_NONE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
     if (room == MAP_FAILED)
         return;
-    landing->room = room;
+    ram->room = room;
     /* An old size of 0 creates a second mapping of the same memory. */
     aligned = mremap(memory, 0, size, MREMAP_MAYMOVE | MREMAP_FIXED,
                      room + (-(uintptr_t)room & (HUGE_BYTES - 1)));
     if (aligned != MAP_FAILED)
-        landing->memory = aligned;
+        ram->memory = aligned;
 }
 
-void nc_pages_landing_close(struct landing *landing)
+void nc_pages_ram_close(struct guest_ram *ram)
 {
-    if (landing->room != NULL)
-        (void)munmap(landing->room, landing->size + HUGE_BYTES);
+    if (ram->room != NULL)
+        (void)munmap(ram->room, ram->size + HUGE_BYTES);
 }
 
-void nc_pages_landing_expect(struct landing *landing, uint32_t page)
+void nc_pages_ram_prepare(struct guest_ram *ram, uint32_t page)
 {
     uint64_t huge = page / HUGE_PAGES;
     uint8_t *place;
 
     /* The first pass ascends; later passes find their pages present. */
-    if (huge < landing->huge || huge >= landing->size / HUGE_BYTES ||
-        landing->refusals == MAX_COLLAPSE_FAILURES)
+    if (huge < ram->huge || huge >= ram->size / HUGE_BYTES ||
+        ram->failures == MAX_COLLAPSE_FAILURES)
         return;
-    if (huge > landing->huge) {
-        landing->huge = huge;
-        landing->seen = 0;
+    if (huge > ram->huge) {
+        ram->huge = huge;
+        ram->seen = 0;
     }
-    if (++landing->seen != COLLAPSE_MIN_PAGES)
+    if (++ram->seen != COLLAPSE_MIN_PAGES)
         return;
-    place = landing->memory + huge * HUGE_BYTES;
+    place = ram->memory + huge * HUGE_BYTES;
     /* The kernel does not collapse a range that has only holes. */
     (void)*(volatile uint8_t *)place;
-    landing->refusals = madvise(place, HUGE_BYTES, MADV_COLLAPSE) == 0 ? 0 : landing->refusals + 1;
+    ram->failures = madvise(place, HUGE_BYTES, MADV_COLLAPSE) == 0 ? 0 : ram->failures + 1;
 }

@@ -12,7 +12,7 @@
 #define NO_ZEROES 2u
 #define EXPORT_NAME 1u
 
-int nc_pages_nbd_data(int socket, uint8_t *ret_data, size_t size, struct nc_err *err)
+int nc_pages_nbd_read(int socket, uint8_t *ret_data, size_t size, struct nc_err *err)
 {
     bool end = false;
     int code = nc_pages_read_all(socket, ret_data, size, &end, err);
@@ -27,7 +27,7 @@ int nc_pages_nbd_open(int socket, int number, uint64_t *ret_size, struct nc_err 
     char name[NBD_NAME_BYTES];
     size_t length = (size_t)snprintf(name, sizeof name, "image/%d", number);
     uint32_t flags;
-    int code = nc_pages_nbd_data(socket, reply, sizeof reply, err);
+    int code = nc_pages_nbd_read(socket, reply, sizeof reply, err);
 
     if (code != NC_ERR_OK)
         return code;
@@ -43,12 +43,13 @@ int nc_pages_nbd_open(int socket, int number, uint64_t *ret_size, struct nc_err 
     code = nc_pages_write(socket, request, 20 + length, err);
     /* Size and two flag bytes. A server without this export disconnects here. */
     if (code == NC_ERR_OK)
-        code = nc_pages_nbd_data(socket, reply, 10, err);
+        code = nc_pages_nbd_read(socket, reply, 10, err);
     *ret_size = load64(reply);
     return code;
 }
 
-int nc_pages_nbd_ask(int socket, uint64_t handle, uint64_t offset, size_t size, struct nc_err *err)
+int nc_pages_nbd_request(int socket, uint64_t handle, uint64_t offset, size_t size,
+                         struct nc_err *err)
 {
     uint8_t request[28] = {0}; /* NBD_CMD_READ is 0 */
 
@@ -59,10 +60,10 @@ int nc_pages_nbd_ask(int socket, uint64_t handle, uint64_t offset, size_t size, 
     return nc_pages_write(socket, request, sizeof request, err);
 }
 
-int nc_pages_nbd_answer(int socket, uint64_t *ret_handle, struct nc_err *err)
+int nc_pages_nbd_read_reply(int socket, uint64_t *ret_handle, struct nc_err *err)
 {
     uint8_t reply[16];
-    int code = nc_pages_nbd_data(socket, reply, sizeof reply, err);
+    int code = nc_pages_nbd_read(socket, reply, sizeof reply, err);
 
     if (code != NC_ERR_OK)
         return code;

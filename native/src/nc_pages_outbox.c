@@ -31,9 +31,9 @@ static const struct rung {
 #define FIRST_RUNG 3
 #define RUNGS (sizeof ladder / sizeof *ladder)
 
-int nc_pages_codec_step(struct wire_rates *wire, const struct codec_look *sample)
+int nc_pages_codec_step(struct wire_rates *wire, const struct codec_sample *sample)
 {
-    bool full = sample->queued >= CODEC_LOOK - 1;
+    bool full = sample->queued >= CODEC_SAMPLE_BATCHES - 1;
 
     wire->recent = wire->recent > 0 ? (wire->recent + sample->rate) / 2 : sample->rate;
     if (sample->rate > wire->peak)
@@ -42,7 +42,8 @@ int nc_pages_codec_step(struct wire_rates *wire, const struct codec_look *sample
         wire->most = wire->most > 0 ? (wire->most + sample->rate) / 2 : sample->rate;
         wire->before *= DRIFT_FACTOR;
         /* The next codec takes 1.5 times as long, and may already have proved slower. */
-        if (sample->coding >= sample->coders * 0.6 || (wire->before > 0 && wire->most > wire->before))
+        if (sample->coding >= sample->coders * 0.6 ||
+            (wire->before > 0 && wire->most > wire->before))
             return 0;
         wire->before = 0;
         return 1;
@@ -63,23 +64,26 @@ int nc_pages_codec_step(struct wire_rates *wire, const struct codec_look *sample
 
 static void choose_codec(struct outbox *box)
 {
-    struct codec_look sample = {.queued = box->queued, .coders = box->size - SPARE_BATCHES};
+    struct codec_sample sample = {.queued = box->queued, .coders = box->size - SPARE_BATCHES};
     uint64_t now;
     double elapsed_ns;
     int step;
 
-    if (box->sent - box->looked < CODEC_LOOK)
+    if (box->sent - box->sampled < CODEC_SAMPLE_BATCHES)
         return;
     now = now_ns();
-    elapsed_ns = (double)(now - box->looked_ns + 1);
+    elapsed_ns = (double)(now - box->sampled_ns + 1);
     sample.coding = (double)box->coding_ns / elapsed_ns;
     sample.rate = (double)box->coded_bytes * 1e9 / elapsed_ns;
-    sample.growth = box->rung == 1 ? (double)box->plain_bytes / (double)box->coded_bytes : SIZE_FACTOR;
+    sample.growth =
+        box->rung == 1 ? (double)box->plain_bytes / (double)box->coded_bytes : SIZE_FACTOR;
     /* Small batches mean that QEMU ran out of data: they do not measure the link. */
-    step = box->plain_bytes < CODEC_LOOK * BATCH_BYTES / 2 ? 0
-                                                           : nc_pages_codec_step(&box->wire, &sample);
+    step = box->plain_bytes < CODEC_SAMPLE_BATCHES * BATCH_BYTES / 2
+               ? 0
+               : nc_pages_codec_step(&box->wire, &sample);
     /* Stronger codecs double the time to save a few per cent: for slow links only. */
-    if (step > 0 && box->rung >= FIRST_RUNG && box->wire.peak > SLOW_BYTES_PER_SECOND * sample.coders)
+    if (step > 0 && box->rung >= FIRST_RUNG &&
+        box->wire.peak > SLOW_BYTES_PER_SECOND * sample.coders)
         step = 0;
     if (step > 0 && box->rung + 1 < RUNGS)
         box->rung++;
@@ -87,9 +91,9 @@ static void choose_codec(struct outbox *box)
         box->rung--;
     if (box->rung < FIRST_RUNG && box->wire.most > 0 && box->wire.peak < FAST_BYTES_PER_SECOND)
         box->rung = FIRST_RUNG;
-    box->hurried = box->rung == 0 && step == 0;
-    box->looked = box->sent;
-    box->looked_ns = now;
+    box->cpu_bound = box->rung == 0 && step == 0;
+    box->sampled = box->sent;
+    box->sampled_ns = now;
     box->queued = 0;
     box->coding_ns = box->plain_bytes = box->coded_bytes = 0;
 }
@@ -103,7 +107,8 @@ static bool is_link_busy(const struct outbox *box)
     return box->free_ns > now_ns() || (ioctl(box->to, SIOCOUTQ, &waiting) == 0 && waiting > 0);
 }
 
-static int write_rate_limited(struct outbox *box, const uint8_t *data, size_t size, struct nc_err *err)
+static int write_rate_limited(struct outbox *box, const uint8_t *data, size_t size,
+                              struct nc_err *err)
 {
     /* Keep sleeps short: only a write detects that the migration was cancelled. */
     size_t most = box->limit / 10 < PACED_WRITE_BYTES ? box->limit / 10 + 1 : PACED_WRITE_BYTES;
@@ -134,14 +139,15 @@ static int write_rate_limited(struct outbox *box, const uint8_t *data, size_t si
 static int write_batch(struct outbox *box, int codec, const struct batch *batch,
                        const uint8_t *coded, size_t size, struct nc_err *err)
 {
-    uint8_t header[BATCH_HEADER];
+    uint8_t header[BATCH_HEADER_BYTES];
     int code;
 
     store32(header, (uint32_t)codec);
     store32(header + 4, (uint32_t)batch->filled);
     store32(header + 8, (uint32_t)size);
-    COUNT(box->counts->wire_bytes, BATCH_HEADER + size);
-    COUNT(box->counts->resent_wire_bytes, (BATCH_HEADER + size) * batch->resent / batch->filled);
+    COUNT(box->counts->wire_bytes, BATCH_HEADER_BYTES + size);
+    COUNT(box->counts->resent_wire_bytes,
+          (BATCH_HEADER_BYTES + size) * batch->resent / batch->filled);
     code = write_rate_limited(box, header, sizeof header, err);
     return code == NC_ERR_OK ? write_rate_limited(box, coded, size, err) : code;
 }
@@ -223,10 +229,10 @@ int nc_pages_outbox_open(struct outbox *box, int to, uint64_t limit, struct nc_p
     long cpus = sysconf(_SC_NPROCESSORS_ONLN);
     unsigned int coders = cpus < 4 ? 2 : (unsigned int)cpus / 2;
 
-    if (coders > MOST_CODERS)
-        coders = MOST_CODERS;
+    if (coders > MAX_CODERS)
+        coders = MAX_CODERS;
     *box = (struct outbox){
-        .counts = counts, .to = to, .limit = limit, .rung = FIRST_RUNG, .looked_ns = now_ns()};
+        .counts = counts, .to = to, .limit = limit, .rung = FIRST_RUNG, .sampled_ns = now_ns()};
     (void)pthread_mutex_init(&box->lock, NULL);
     (void)pthread_cond_init(&box->changed, NULL);
     box->batches = calloc(coders + SPARE_BATCHES, sizeof *box->batches);
@@ -241,8 +247,9 @@ int nc_pages_outbox_open(struct outbox *box, int to, uint64_t limit, struct nc_p
     while (box->started < coders &&
            pthread_create(&box->coders[box->started], NULL, run_coder_thread, box) == 0)
         box->started++;
-    return box->started > 0 ? NC_ERR_OK
-                            : nc_err_set(err, NC_ERR_MEMORY, 0, "cannot start a page compression thread");
+    return box->started > 0
+               ? NC_ERR_OK
+               : nc_err_set(err, NC_ERR_MEMORY, 0, "cannot start a page compression thread");
 }
 
 int nc_pages_outbox_close(struct outbox *box, struct nc_err *err)
@@ -276,7 +283,7 @@ struct batch *nc_pages_outbox_next(struct outbox *box)
         batch = &box->batches[box->made % box->size];
         batch->filled = 0;
         batch->resent = 0;
-        batch->hurried = box->hurried;
+        batch->cpu_bound = box->cpu_bound;
     }
     (void)pthread_mutex_unlock(&box->lock);
     return batch;

@@ -11,17 +11,17 @@
 #include "nc_pages.h"
 
 #define BLOCK_NAME "pc.ram"
-#define BATCH_HEADER 12
+#define BATCH_HEADER_BYTES 12
 /* Instruction bytes per batch: large enough to compress well. */
 #define BATCH_BYTES ((size_t)1 << 20)
 
 enum instruction { FOR_QEMU, SIZE, ZERO, WHOLE, CHANGED, AGAIN, KEY, FOUND };
 
 /* Pages per FOUND instruction: enough for the receiver to read each image cluster only once. */
-#define FOUND_MOST 1024
+#define MAX_FOUND_PAGES 1024
 /* Page, block, tag. */
 #define FOUND_BYTES 16
-#define FOUND_TAG 8
+#define FOUND_TAG_BYTES 8
 
 /* Flags of a page's record in QEMU's stream, in the low bits of its address. */
 #define QEMU_ZERO 0x02u
@@ -70,25 +70,25 @@ static inline uint64_t now_ns(void)
     return (uint64_t)now.tv_sec * 1000000000u + (uint64_t)now.tv_nsec;
 }
 
-struct landing {
+struct guest_ram {
     uint8_t *memory; /* the mapping to write to */
     uint64_t size;
     uint8_t *room; /* reserved address range that contains it */
     uint64_t huge; /* index of the last huge page written */
     uint64_t seen; /* pages written in it */
-    unsigned int refusals;
+    unsigned int failures;
 };
 
 /* Zero the guest's `memory` and map it with huge page alignment. */
-void nc_pages_landing_open(struct landing *landing, uint8_t *memory, uint64_t size);
-void nc_pages_landing_close(struct landing *landing);
+void nc_pages_ram_open(struct guest_ram *ram, uint8_t *memory, uint64_t size);
+void nc_pages_ram_close(struct guest_ram *ram);
 /* Prepare for a write to `page`, collapsing to a huge page if useful. Accepts any number. */
-void nc_pages_landing_expect(struct landing *landing, uint32_t page);
+void nc_pages_ram_prepare(struct guest_ram *ram, uint32_t page);
 
 /* Write all `size` bytes to a blocking or non-blocking socket. CLOSED: the peer disconnected. */
 int nc_pages_write(int socket, const uint8_t *data, size_t size, struct nc_err *err);
 /* Read at least one byte, or none at EOF. Returns -1 after `timeout_ms` (-1: no timeout). */
-int nc_pages_read(int socket, uint8_t *ret_data, size_t size, int patience, size_t *ret_size,
+int nc_pages_read(int socket, uint8_t *ret_data, size_t size, int timeout_ms, size_t *ret_size,
                   struct nc_err *err);
 /* Read exactly `size` bytes. *ret_end: EOF before the first byte. CLOSED: EOF after it. */
 int nc_pages_read_all(int socket, uint8_t *ret_data, size_t size, bool *ret_end,

@@ -9,7 +9,7 @@
 struct receiver {
     int from;
     int to;
-    struct landing landing;
+    struct guest_ram ram;
     uint64_t pages; /* 0 until the SIZE instruction arrives */
     struct nc_pages_counts *counts;
     struct nc_err *err;
@@ -37,13 +37,13 @@ static int replay_page_record(struct receiver *r, uint32_t page)
     code = nc_pages_write(r->to, head, sizeof head, r->err);
     if (code != NC_ERR_OK)
         return code;
-    return nc_pages_write(r->to, r->landing.memory + (uint64_t)page * NC_PAGES_PAGE, NC_PAGES_PAGE,
+    return nc_pages_write(r->to, r->ram.memory + (uint64_t)page * NC_PAGES_PAGE, NC_PAGES_PAGE,
                           r->err);
 }
 
 /* Apply a page instruction, consuming *ret_used of the `left` remaining bytes. */
 static int apply_page_op(struct receiver *r, uint8_t kind, const uint8_t *data, size_t left,
-                       size_t *ret_used)
+                         size_t *ret_used)
 {
     uint32_t page;
     uint8_t *place;
@@ -52,7 +52,7 @@ static int apply_page_op(struct receiver *r, uint8_t kind, const uint8_t *data, 
     if (left < 4 || load32(data) >= r->pages)
         return protocol_error(r, "page is beyond the end of guest RAM");
     page = load32(data);
-    place = r->landing.memory + (uint64_t)page * NC_PAGES_PAGE;
+    place = r->ram.memory + (uint64_t)page * NC_PAGES_PAGE;
     data += 4;
     left -= 4;
     *ret_used = 4;
@@ -64,7 +64,7 @@ static int apply_page_op(struct receiver *r, uint8_t kind, const uint8_t *data, 
     case WHOLE:
         if (left < NC_PAGES_PAGE)
             break;
-        nc_pages_landing_expect(&r->landing, page);
+        nc_pages_ram_prepare(&r->ram, page);
         memcpy(place, data, NC_PAGES_PAGE);
         *ret_used += NC_PAGES_PAGE;
         COUNT(r->counts->whole_pages, 1);
@@ -88,7 +88,7 @@ static int apply_page_op(struct receiver *r, uint8_t kind, const uint8_t *data, 
 
 /* Apply a KEY or FOUND instruction, consuming *ret_used of the `left` remaining bytes. */
 static int apply_image_op(struct receiver *r, uint8_t kind, const uint8_t *data, size_t left,
-                     size_t *ret_used)
+                          size_t *ret_used)
 {
     struct image_source *source;
     size_t count;
@@ -101,15 +101,15 @@ static int apply_image_op(struct receiver *r, uint8_t kind, const uint8_t *data,
         *ret_used = 1 + NC_CRYPTO_KEY_BYTES;
         if (left < *ret_used)
             return protocol_error(r, "truncated page instruction");
-        return nc_pages_source_key(source, data + 1, r->err);
+        return nc_pages_source_set_key(source, data + 1, r->err);
     }
     count = (size_t)data[1] << 8 | data[2];
     *ret_used = 3 + count * FOUND_BYTES;
-    if (count > FOUND_MOST || left < *ret_used)
+    if (count > MAX_FOUND_PAGES || left < *ret_used)
         return protocol_error(r, "truncated page instruction");
     for (size_t i = 0; i < count; i++)
-        nc_pages_landing_expect(&r->landing, load32(data + 3 + i * FOUND_BYTES));
-    code = nc_pages_source_copy(source, data + 3, count, r->landing.memory, r->pages, r->err);
+        nc_pages_ram_prepare(&r->ram, load32(data + 3 + i * FOUND_BYTES));
+    code = nc_pages_source_copy(source, data + 3, count, r->ram.memory, r->pages, r->err);
     if (code == NC_ERR_INTEGRITY || code == NC_ERR_SYSTEM)
         r->images->damaged = *data + 1;
     COUNT(r->counts->found_pages, count);
@@ -131,10 +131,10 @@ static int apply_batch(struct receiver *r, const uint8_t *data, size_t left)
             COUNT(r->counts->passed_bytes, used - 4);
             code = nc_pages_write(r->to, data + 4, used - 4, r->err);
         } else if (kind == SIZE) {
-            if (left < 8 || load64(data) != r->landing.size)
+            if (left < 8 || load64(data) != r->ram.size)
                 return protocol_error(r, "the destination VM has a different RAM size");
             used = 8;
-            r->pages = r->landing.size / NC_PAGES_PAGE;
+            r->pages = r->ram.size / NC_PAGES_PAGE;
             code = NC_ERR_OK;
         } else if (kind == KEY || kind == FOUND) {
             code = apply_image_op(r, kind, data, left, &used);
@@ -151,7 +151,7 @@ static int apply_batch(struct receiver *r, const uint8_t *data, size_t left)
 
 static int read_batch(struct receiver *r, bool *ret_end)
 {
-    uint8_t header[BATCH_HEADER];
+    uint8_t header[BATCH_HEADER_BYTES];
     const uint8_t *batch = r->coded;
     size_t plain, size;
     int codec;
@@ -167,8 +167,9 @@ static int read_batch(struct receiver *r, bool *ret_end)
         return protocol_error(r, "invalid page batch size");
     code = nc_pages_read_all(r->from, r->coded, size, ret_end, r->err);
     if (code != NC_ERR_OK || *ret_end)
-        return *ret_end ? nc_err_set(r->err, NC_ERR_CLOSED, 0, "connection closed mid-batch") : code;
-    COUNT(r->counts->wire_bytes, BATCH_HEADER + size);
+        return *ret_end ? nc_err_set(r->err, NC_ERR_CLOSED, 0, "connection closed mid-batch")
+                        : code;
+    COUNT(r->counts->wire_bytes, BATCH_HEADER_BYTES + size);
     if (codec != NC_CODEC_RAW) {
         code = nc_codec_decode(r->codec, codec, r->coded, size, r->batch, plain, r->err);
         if (code != NC_ERR_OK)
@@ -194,12 +195,12 @@ int nc_pages_receive(int from, int to, uint8_t *memory, uint64_t size,
         code = nc_codec_open(&r.codec, err);
     for (int i = 0; code == NC_ERR_OK && i < images->count; i++)
         code = nc_pages_source_open(images->files[i], i, &r.sources[i], err);
-    nc_pages_landing_open(&r.landing, memory, size);
+    nc_pages_ram_open(&r.ram, memory, size);
     while (code == NC_ERR_OK && !end)
         code = read_batch(&r, &end);
     for (int i = 0; i < images->count; i++)
         nc_pages_source_close(r.sources[i]);
-    nc_pages_landing_close(&r.landing);
+    nc_pages_ram_close(&r.ram);
     nc_codec_close(r.codec);
     free(r.batch);
     free(r.coded);

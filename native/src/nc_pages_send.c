@@ -26,7 +26,7 @@ struct sender {
     struct coder coder;
     int64_t memory_id; /* id of the RAM section; -1: not seen yet */
     char block[256];   /* name of the current RAM block */
-    bool shared;         /* whether that block is the shared guest RAM */
+    bool shared;       /* whether that block is the shared guest RAM */
     bool withheld;     /* its last page was not forwarded, so QEMU has not seen the block name */
     uint32_t last;
 };
@@ -48,7 +48,8 @@ static const uint8_t *consume_input(struct sender *s, size_t size)
             s->end -= s->at;
             s->at = 0;
         }
-        code = nc_pages_read(s->from, s->input + s->end, INPUT_BYTES - s->end, FLUSH_IDLE_MS, &got, s->err);
+        code = nc_pages_read(s->from, s->input + s->end, INPUT_BYTES - s->end, FLUSH_IDLE_MS, &got,
+                             s->err);
         if (code < 0) {
             /* QEMU is idle and may be waiting for a response. */
             if (nc_pages_flush(&s->coder) != NC_ERR_OK)
@@ -71,7 +72,7 @@ static const uint8_t *forward_input(struct sender *s, size_t size)
 {
     const uint8_t *data = consume_input(s, size);
 
-    return data != NULL && nc_pages_pass(&s->coder, data, size) == NC_ERR_OK ? data : NULL;
+    return data != NULL && nc_pages_forward(&s->coder, data, size) == NC_ERR_OK ? data : NULL;
 }
 
 /* Forward the rest of the stream without parsing it. */
@@ -81,7 +82,7 @@ static int forward_rest(struct sender *s)
         const uint8_t *data = s->input + s->at;
         size_t size = s->end - s->at;
 
-        if (size > 0 && nc_pages_pass(&s->coder, data, size) != NC_ERR_OK)
+        if (size > 0 && nc_pages_forward(&s->coder, data, size) != NC_ERR_OK)
             return NC_ERR_CLOSED;
         s->at = s->end;
         if (s->ended)
@@ -115,10 +116,11 @@ static int read_ram_block_sizes(struct sender *s, uint64_t total)
         memcpy(name, data, length);
         size = load64(data + length);
         if (size > total)
-            return nc_err_set(s->err, NC_ERR_PROTOCOL, 0, "RAM block sizes exceed the total RAM size");
+            return nc_err_set(s->err, NC_ERR_PROTOCOL, 0,
+                              "RAM block sizes exceed the total RAM size");
         total -= size;
         if (strcmp(name, BLOCK_NAME) == 0) {
-            int code = nc_pages_begin(&s->coder, size);
+            int code = nc_pages_set_ram_size(&s->coder, size);
 
             if (code != NC_ERR_OK)
                 return code;
@@ -136,10 +138,10 @@ static int forward_page(struct sender *s, uint64_t word, const uint8_t *content,
 
     store64(head, word & ~(uint64_t)QEMU_SAME_BLOCK);
     head[8] = (uint8_t)strlen(s->block);
-    code = nc_pages_pass(&s->coder, head, sizeof head);
+    code = nc_pages_forward(&s->coder, head, sizeof head);
     if (code == NC_ERR_OK)
-        code = nc_pages_pass(&s->coder, (const uint8_t *)s->block, head[8]);
-    return code == NC_ERR_OK ? nc_pages_pass(&s->coder, content, size) : code;
+        code = nc_pages_forward(&s->coder, (const uint8_t *)s->block, head[8]);
+    return code == NC_ERR_OK ? nc_pages_forward(&s->coder, content, size) : code;
 }
 
 static int read_page(struct sender *s, uint64_t word)
@@ -160,7 +162,7 @@ static int read_page(struct sender *s, uint64_t word)
             return NC_ERR_CLOSED;
         memcpy(s->block, data, length);
         s->block[length] = '\0';
-        s->shared = s->coder.held != NULL && strcmp(s->block, BLOCK_NAME) == 0;
+        s->shared = s->coder.cache != NULL && strcmp(s->block, BLOCK_NAME) == 0;
     }
     data = consume_input(s, zero ? 1 : NC_PAGES_PAGE);
     if (data == NULL)
@@ -172,21 +174,21 @@ static int read_page(struct sender *s, uint64_t word)
         return nc_err_set(s->err, NC_ERR_PROTOCOL, 0, "page is beyond the end of guest RAM");
     s->last = (uint32_t)page;
     if (zero && *data == 0)
-        return nc_pages_zero(&s->coder, s->last);
+        return nc_pages_put_zero(&s->coder, s->last);
     if (zero) {
         uint8_t filled[NC_PAGES_PAGE];
 
         memset(filled, *data, sizeof filled);
-        return nc_pages_page(&s->coder, s->last, filled);
+        return nc_pages_put_page(&s->coder, s->last, filled);
     }
-    return nc_pages_page(&s->coder, s->last, data);
+    return nc_pages_put_page(&s->coder, s->last, data);
 }
 
 /* Forward the stream from an unknown record on. It may refer to the previous page's RAM block, so
  * replay that page first. */
 static int forward_unknown(struct sender *s)
 {
-    if (s->withheld && nc_pages_again(&s->coder, s->last) != NC_ERR_OK)
+    if (s->withheld && nc_pages_replay(&s->coder, s->last) != NC_ERR_OK)
         return NC_ERR_CLOSED;
     return forward_rest(s);
 }
@@ -207,11 +209,11 @@ static int read_ram_section(struct sender *s, bool *ret_rest)
         if (flags == QEMU_ZERO || flags == QEMU_PAGE) {
             code = read_page(s, word);
         } else if (word % NC_PAGES_PAGE == QEMU_SIZES) {
-            code = nc_pages_pass(&s->coder, data, 8);
+            code = nc_pages_forward(&s->coder, data, 8);
             if (code == NC_ERR_OK)
                 code = read_ram_block_sizes(s, word - QEMU_SIZES);
         } else if (word == QEMU_END) {
-            return nc_pages_pass(&s->coder, data, 8);
+            return nc_pages_forward(&s->coder, data, 8);
         } else {
             s->at -= 8;
             *ret_rest = true;

@@ -5,11 +5,11 @@
 #include <sys/socket.h>
 
 /* Poll the socket; returns false only on timeout (a signal counts as an event). */
-static int wait_for_socket(int socket, short events, int patience)
+static int wait_for_socket(int socket, short events, int timeout_ms)
 {
     struct pollfd one = {.fd = socket, .events = events};
 
-    return poll(&one, 1, patience) != 0;
+    return poll(&one, 1, timeout_ms) != 0;
 }
 
 int nc_pages_write(int socket, const uint8_t *data, size_t size, struct nc_err *err)
@@ -29,7 +29,7 @@ int nc_pages_write(int socket, const uint8_t *data, size_t size, struct nc_err *
     return NC_ERR_OK;
 }
 
-int nc_pages_read(int socket, uint8_t *ret_data, size_t size, int patience, size_t *ret_size,
+int nc_pages_read(int socket, uint8_t *ret_data, size_t size, int timeout_ms, size_t *ret_size,
                   struct nc_err *err)
 {
     for (;;) {
@@ -39,7 +39,7 @@ int nc_pages_read(int socket, uint8_t *ret_data, size_t size, int patience, size
         if (got >= 0)
             return NC_ERR_OK;
         if (errno == EAGAIN || errno == EWOULDBLOCK) {
-            if (!wait_for_socket(socket, POLLIN, patience))
+            if (!wait_for_socket(socket, POLLIN, timeout_ms))
                 return -1;
         } else if (errno != EINTR) {
             return nc_err_set(err, NC_ERR_CLOSED, errno, "the peer disconnected");

@@ -24,7 +24,7 @@ struct image_source {
     uint8_t *content; /* data of the cached clusters */
     struct cluster clusters[CACHED_CLUSTERS];
     size_t next;
-    uint8_t found[FOUND_MOST * FOUND_BYTES]; /* sorted by block */
+    uint8_t found[MAX_FOUND_PAGES * FOUND_BYTES]; /* sorted by block */
     size_t count;
     uint8_t *memory;
 };
@@ -52,8 +52,8 @@ void nc_pages_source_close(struct image_source *source)
     free(source);
 }
 
-int nc_pages_source_key(struct image_source *source, const uint8_t key[NC_CRYPTO_KEY_BYTES],
-                        struct nc_err *err)
+int nc_pages_source_set_key(struct image_source *source, const uint8_t key[NC_CRYPTO_KEY_BYTES],
+                            struct nc_err *err)
 {
     static const uint8_t zeros[NC_CRYPTO_NONCE_BYTES];
 
@@ -91,8 +91,8 @@ static uint8_t *cluster_data(const struct image_source *source, const struct clu
 }
 
 /* Verify the referenced pages in a cluster, from `first` on, and copy them into guest RAM. */
-static int copy_cluster_pages(struct image_source *source, const struct cluster *cluster, size_t first,
-                     struct nc_err *err)
+static int copy_cluster_pages(struct image_source *source, const struct cluster *cluster,
+                              size_t first, struct nc_err *err)
 {
     for (size_t i = first; i < source->count && cluster_number(source, i) == cluster->number; i++) {
         uint32_t block = load32(get_image_ref(source, i) + 4);
@@ -103,7 +103,7 @@ static int copy_cluster_pages(struct image_source *source, const struct cluster 
 
         if (code != NC_ERR_OK)
             return code;
-        if (memcmp(tag, get_image_ref(source, i) + 8, FOUND_TAG) != 0)
+        if (memcmp(tag, get_image_ref(source, i) + 8, FOUND_TAG_BYTES) != 0)
             return nc_err_set(err, NC_ERR_INTEGRITY, 0, "image content mismatch at offset %llu",
                               (unsigned long long)block * NC_PAGES_PAGE);
         memcpy(source->memory + (uint64_t)load32(get_image_ref(source, i)) * NC_PAGES_PAGE, from,
@@ -124,16 +124,17 @@ static int request_cluster(struct image_source *source, size_t first, struct nc_
     cluster = &source->clusters[source->next];
     source->next = (source->next + 1) % CACHED_CLUSTERS;
     *cluster = (struct cluster){.number = number, .first = first, .pending = true};
-    return nc_pages_nbd_ask(source->socket, first, offset,
-                            source->size - offset < CLUSTER_BYTES ? (size_t)(source->size - offset) : CLUSTER_BYTES,
-                            err);
+    return nc_pages_nbd_request(
+        source->socket, first, offset,
+        source->size - offset < CLUSTER_BYTES ? (size_t)(source->size - offset) : CLUSTER_BYTES,
+        err);
 }
 
 static int receive_cluster(struct image_source *source, struct nc_err *err)
 {
     struct cluster *cluster = NULL;
     uint64_t first = 0, offset;
-    int code = nc_pages_nbd_answer(source->socket, &first, err);
+    int code = nc_pages_nbd_read_reply(source->socket, &first, err);
 
     if (code != NC_ERR_OK)
         return code;
@@ -142,8 +143,9 @@ static int receive_cluster(struct image_source *source, struct nc_err *err)
     if (cluster == NULL || !cluster->pending || cluster->first != first)
         return nc_err_set(err, NC_ERR_PROTOCOL, 0, "unexpected reply from the image's NBD server");
     offset = (cluster->number - 1) * CLUSTER_BYTES;
-    code = nc_pages_nbd_data(source->socket, cluster_data(source, cluster),
-                             source->size - offset < CLUSTER_BYTES ? (size_t)(source->size - offset) : CLUSTER_BYTES,
+    code = nc_pages_nbd_read(source->socket, cluster_data(source, cluster),
+                             source->size - offset < CLUSTER_BYTES ? (size_t)(source->size - offset)
+                                                                   : CLUSTER_BYTES,
                              err);
     cluster->pending = false;
     return code == NC_ERR_OK ? copy_cluster_pages(source, cluster, (size_t)first, err) : code;

@@ -119,8 +119,8 @@ static int choose_port(struct nc_rdma *rdma, int requested, struct nc_err *err)
     memset(&attributes, 0, sizeof attributes);
     failure = rdma->verbs->query_device(rdma->context, &attributes);
     if (failure != 0)
-        return nc_err_set(err, nc_verbs_code(failure), failure, "ibv_query_device failed for %s",
-                          rdma->device.name);
+        return nc_err_set(err, nc_verbs_map_errno(failure), failure,
+                          "ibv_query_device failed for %s", rdma->device.name);
     last = requested != 0 ? requested : attributes.phys_port_cnt;
     if (last > attributes.phys_port_cnt)
         return nc_err_set(err, NC_ERR_NOT_FOUND, 0, "%s has no port %d (port count %u)",
@@ -129,7 +129,7 @@ static int choose_port(struct nc_rdma *rdma, int requested, struct nc_err *err)
         memset(&rdma->port, 0, sizeof rdma->port);
         failure = rdma->verbs->query_port(rdma->context, (uint8_t)number, &rdma->port);
         if (failure != 0)
-            return nc_err_set(err, nc_verbs_code(failure), failure,
+            return nc_err_set(err, nc_verbs_map_errno(failure), failure,
                               "ibv_query_port failed for %s port %d", rdma->device.name, number);
         rdma->port_number = (uint8_t)number;
         if (rdma->port.state == IBV_PORT_ACTIVE && nc_verbs_mtu_bytes(rdma->port.active_mtu) != 0)
@@ -180,7 +180,7 @@ static void mark_device_lost(struct nc_rdma *rdma, enum nc_rdma_loss loss)
     (void)!write(rdma->lost_fd, &one, sizeof one);
 }
 
-enum nc_rdma_loss nc_rdma_watch(struct nc_rdma *rdma)
+enum nc_rdma_loss nc_rdma_poll_device(struct nc_rdma *rdma)
 {
     struct ibv_async_event event;
     char buffer[sizeof(struct inotify_event) + 256];
@@ -228,7 +228,7 @@ static int open_device(struct nc_rdma *rdma, size_t index, const struct nc_rdma_
     if (rdma->context == NULL) {
         int saved = errno;
 
-        return nc_err_set(err, nc_verbs_code(saved), saved, "ibv_open_device failed for %s",
+        return nc_err_set(err, nc_verbs_map_errno(saved), saved, "ibv_open_device failed for %s",
                           rdma->device.name);
     }
     code = choose_port(rdma, options->port, err);
@@ -325,7 +325,7 @@ void nc_rdma_close(struct nc_rdma *rdma)
 
 int nc_rdma_lost(struct nc_rdma *rdma)
 {
-    return nc_rdma_watch(rdma) != NC_RDMA_PRESENT;
+    return nc_rdma_poll_device(rdma) != NC_RDMA_PRESENT;
 }
 
 const char *nc_rdma_device_name(const struct nc_rdma *rdma)

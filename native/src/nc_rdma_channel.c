@@ -43,12 +43,12 @@ static int memlock_error_code(int os_errno)
     if ((os_errno == ENOMEM || os_errno == EAGAIN) && getrlimit(RLIMIT_MEMLOCK, &limit) == 0 &&
         limit.rlim_cur != RLIM_INFINITY)
         return NC_ERR_DENIED;
-    return (int)nc_verbs_code(os_errno);
+    return (int)nc_verbs_map_errno(os_errno);
 }
 
 /* Set *err for a failed call that pins memory (ibv_reg_mr, ibv_create_cq, ibv_create_qp). */
 static int set_memlock_error(const struct nc_rdma_channel *channel, const char *call, size_t bytes,
-                        int os_errno, struct nc_err *err)
+                             int os_errno, struct nc_err *err)
 {
     int code = memlock_error_code(os_errno);
     struct rlimit limit;
@@ -114,8 +114,8 @@ static int open_events(struct nc_rdma_channel *channel, struct nc_err *err)
     errno = 0;
     channel->events = rdma->create_comp_channel(rdma->context);
     if (channel->events == NULL)
-        return nc_err_set(err, nc_verbs_code(errno), errno, "ibv_create_comp_channel failed for %s",
-                          rdma->device.name);
+        return nc_err_set(err, nc_verbs_map_errno(errno), errno,
+                          "ibv_create_comp_channel failed for %s", rdma->device.name);
     flags = fcntl(channel->events->fd, F_GETFL);
     if (flags < 0 || fcntl(channel->events->fd, F_SETFL, flags | O_NONBLOCK) != 0)
         return nc_err_set(err, NC_ERR_SYSTEM, errno, "fcntl failed on a completion channel");
@@ -157,23 +157,25 @@ static int open_queue_pair(struct nc_rdma_channel *channel, struct nc_err *err)
     channel->cq =
         rdma->create_cq(rdma->context, (int)(sends + receives), channel, channel->events, 0);
     if (channel->cq == NULL)
-        return set_memlock_error(channel, "ibv_create_cq", (size_t)(sends + receives) * 64, errno, err);
+        return set_memlock_error(channel, "ibv_create_cq", (size_t)(sends + receives) * 64, errno,
+                                 err);
     /* Arm before anything can complete, so that the fd misses no event. */
     failure = rdma->context->ops.req_notify_cq(channel->cq, 0);
     if (failure != 0)
-        return nc_err_set(err, nc_verbs_code(failure), failure, "ibv_req_notify_cq failed on %s",
-                          rdma->device.name);
+        return nc_err_set(err, nc_verbs_map_errno(failure), failure,
+                          "ibv_req_notify_cq failed on %s", rdma->device.name);
     channel->armed = 1;
     init.send_cq = channel->cq;
     init.recv_cq = channel->cq;
     errno = 0;
     channel->qp = rdma->create_qp(channel->pd, &init);
     if (channel->qp == NULL)
-        return set_memlock_error(channel, "ibv_create_qp", (size_t)(sends + receives) * 64, errno, err);
+        return set_memlock_error(channel, "ibv_create_qp", (size_t)(sends + receives) * 64, errno,
+                                 err);
     failure = rdma->modify_qp(channel->qp, &attributes,
                               IBV_QP_STATE | IBV_QP_PKEY_INDEX | IBV_QP_PORT | IBV_QP_ACCESS_FLAGS);
     if (failure != 0)
-        return nc_err_set(err, nc_verbs_code(failure), failure,
+        return nc_err_set(err, nc_verbs_map_errno(failure), failure,
                           "ibv_modify_qp to INIT failed on %s port %u", rdma->device.name,
                           rdma->port_number);
     return NC_ERR_OK;
@@ -197,7 +199,7 @@ static int init_channel(struct nc_rdma_channel *channel, struct nc_err *err)
     errno = 0;
     channel->pd = rdma->alloc_pd(rdma->context);
     if (channel->pd == NULL)
-        return nc_err_set(err, nc_verbs_code(errno), errno, "ibv_alloc_pd failed for %s",
+        return nc_err_set(err, nc_verbs_map_errno(errno), errno, "ibv_alloc_pd failed for %s",
                           rdma->device.name);
     code = open_slab(channel, IBV_ACCESS_LOCAL_WRITE | IBV_ACCESS_REMOTE_WRITE,
                      &channel->receive_slab, &channel->receive_mr, err);
@@ -221,8 +223,8 @@ int nc_rdma_channel_open(struct nc_rdma *rdma, uint32_t slots, uint32_t slot_byt
         slot_bytes % 4096 != 0 || __builtin_mul_overflow(slots, slot_bytes, &slab_bytes))
         return nc_err_set(
             err, NC_ERR_INVALID, 0,
-            "invalid RDMA slots (%u of %u bytes): need 2 to 1024, each a multiple of 4096 bytes", slots,
-            slot_bytes);
+            "invalid RDMA slots (%u of %u bytes): need 2 to 1024, each a multiple of 4096 bytes",
+            slots, slot_bytes);
     if (nc_rdma_lost(rdma))
         return nc_err_set(err, NC_ERR_UNAVAILABLE, 0, "RDMA device %s was removed or failed",
                           rdma->device.name);
@@ -353,13 +355,13 @@ static struct ibv_ah_attr build_route(const struct nc_rdma *rdma, const struct n
     return route;
 }
 
-static int modify_queue_pair(struct nc_rdma_channel *channel, struct ibv_qp_attr *attributes, int mask,
-                  const char *state, struct nc_err *err)
+static int modify_queue_pair(struct nc_rdma_channel *channel, struct ibv_qp_attr *attributes,
+                             int mask, const char *state, struct nc_err *err)
 {
     int failure = channel->rdma->modify_qp(channel->qp, attributes, mask);
 
     if (failure != 0)
-        return nc_err_set(err, nc_verbs_code(failure), failure,
+        return nc_err_set(err, nc_verbs_map_errno(failure), failure,
                           "ibv_modify_qp to %s failed on %s with GID index %u", state,
                           channel->rdma->device.name, channel->rdma->gid_index);
     return NC_ERR_OK;
@@ -406,12 +408,13 @@ int nc_rdma_channel_connect(struct nc_rdma_channel *channel, const struct nc_rdm
     if (attributes.path_mtu > rdma->port.active_mtu)
         attributes.path_mtu = rdma->port.active_mtu;
     /* Post receives before the peer can write. */
-    code = nc_rdma_receive_more(channel, channel->slots + peer->slots, err);
+    code = nc_rdma_post_receives(channel, channel->slots + peer->slots, err);
     if (code == NC_ERR_OK)
-        code = modify_queue_pair(channel, &attributes,
-                      IBV_QP_STATE | IBV_QP_AV | IBV_QP_PATH_MTU | IBV_QP_DEST_QPN | IBV_QP_RQ_PSN |
-                          IBV_QP_MAX_DEST_RD_ATOMIC | IBV_QP_MIN_RNR_TIMER,
-                      "RTR", err);
+        code =
+            modify_queue_pair(channel, &attributes,
+                              IBV_QP_STATE | IBV_QP_AV | IBV_QP_PATH_MTU | IBV_QP_DEST_QPN |
+                                  IBV_QP_RQ_PSN | IBV_QP_MAX_DEST_RD_ATOMIC | IBV_QP_MIN_RNR_TIMER,
+                              "RTR", err);
     if (code != NC_ERR_OK)
         return code;
     attributes = (struct ibv_qp_attr){
@@ -423,9 +426,9 @@ int nc_rdma_channel_connect(struct nc_rdma_channel *channel, const struct nc_rdm
         .rnr_retry = RNR_RETRIES,
     };
     code = modify_queue_pair(channel, &attributes,
-                  IBV_QP_STATE | IBV_QP_TIMEOUT | IBV_QP_RETRY_CNT | IBV_QP_RNR_RETRY |
-                      IBV_QP_SQ_PSN | IBV_QP_MAX_QP_RD_ATOMIC,
-                  "RTS", err);
+                             IBV_QP_STATE | IBV_QP_TIMEOUT | IBV_QP_RETRY_CNT | IBV_QP_RNR_RETRY |
+                                 IBV_QP_SQ_PSN | IBV_QP_MAX_QP_RD_ATOMIC,
+                             "RTS", err);
     if (code == NC_ERR_OK)
         code = start_probing(channel, err);
     if (code != NC_ERR_OK)

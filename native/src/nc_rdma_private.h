@@ -37,7 +37,7 @@ enum nc_rdma_loss { NC_RDMA_PRESENT = 0, NC_RDMA_BROKEN, NC_RDMA_REMOVED };
 void nc_rdma_release(struct nc_rdma *rdma);
 
 /* Process pending device events and return the loss state. Thread-safe. */
-enum nc_rdma_loss nc_rdma_watch(struct nc_rdma *rdma);
+enum nc_rdma_loss nc_rdma_poll_device(struct nc_rdma *rdma);
 
 enum nc_rdma_transmit_state { NC_RDMA_FREE = 0, NC_RDMA_ACQUIRED, NC_RDMA_POSTED };
 enum nc_rdma_receive_state { NC_RDMA_PEERS = 0, NC_RDMA_HELD, NC_RDMA_RETURNING };
@@ -97,6 +97,6 @@ extern uint64_t nc_rdma_probe_ns;
 #define NC_RDMA_WR_KIND (UINT64_C(3) << 32)
 
 /* Post `count` receives, one for each expected write. */
-int nc_rdma_receive_more(struct nc_rdma_channel *channel, uint32_t count, struct nc_err *err);
+int nc_rdma_post_receives(struct nc_rdma_channel *channel, uint32_t count, struct nc_err *err);
 
 #endif

@@ -18,8 +18,7 @@ static const char *status_text(int status)
         [IBV_WC_LOC_LEN_ERR] = "local length error",
         [IBV_WC_LOC_QP_OP_ERR] = "local queue pair operation error",
         [IBV_WC_LOC_EEC_OP_ERR] = "local end-to-end context operation error",
-        [IBV_WC_LOC_PROT_ERR] =
-            "local protection error, the slab is not registered correctly",
+        [IBV_WC_LOC_PROT_ERR] = "local protection error, the slab is not registered correctly",
         [IBV_WC_WR_FLUSH_ERR] = "request flushed, the queue pair is in the error state",
         [IBV_WC_MW_BIND_ERR] = "memory window bind error",
         [IBV_WC_BAD_RESP_ERR] = "bad response from the peer's device",
@@ -54,9 +53,10 @@ static int get_failure(const struct nc_rdma_channel *channel, struct nc_err *err
 
 #define FAIL(channel, err, code, os_errno, ...)                                                    \
     ((channel)->failed = 1, (channel)->failed_by_flush = 0,                                        \
-     (void)nc_err_set(&(channel)->failure, code, os_errno, __VA_ARGS__), get_failure(channel, err))
+     (void)nc_err_set(&(channel)->failure, code, os_errno, __VA_ARGS__),                           \
+     get_failure(channel, err))
 
-int nc_rdma_receive_more(struct nc_rdma_channel *channel, uint32_t count, struct nc_err *err)
+int nc_rdma_post_receives(struct nc_rdma_channel *channel, uint32_t count, struct nc_err *err)
 {
     struct ibv_recv_wr requests[BATCH_ENTRIES];
 
@@ -72,8 +72,8 @@ int nc_rdma_receive_more(struct nc_rdma_channel *channel, uint32_t count, struct
         }
         failure = channel->qp->context->ops.post_recv(channel->qp, requests, &bad);
         if (failure != 0)
-            return FAIL(channel, err, nc_verbs_code(failure), failure, "ibv_post_recv failed on %s",
-                        channel->rdma->device.name);
+            return FAIL(channel, err, nc_verbs_map_errno(failure), failure,
+                        "ibv_post_recv failed on %s", channel->rdma->device.name);
         count -= some;
     }
     return NC_ERR_OK;
@@ -81,7 +81,8 @@ int nc_rdma_receive_more(struct nc_rdma_channel *channel, uint32_t count, struct
 
 /* Post an RDMA write. Without an immediate value, the peer is not notified. */
 static int post_write(struct nc_rdma_channel *channel, uint64_t id, struct ibv_sge *piece,
-                uint32_t remote_slot, const struct nc_rdma_immediate *immediate, struct nc_err *err)
+                      uint32_t remote_slot, const struct nc_rdma_immediate *immediate,
+                      struct nc_err *err)
 {
     struct ibv_send_wr request = {
         .wr_id = id,
@@ -99,14 +100,14 @@ static int post_write(struct nc_rdma_channel *channel, uint64_t id, struct ibv_s
     int failure = channel->qp->context->ops.post_send(channel->qp, &request, &bad);
 
     if (failure != 0)
-        return FAIL(channel, err, nc_verbs_code(failure), failure, "ibv_post_send failed on %s",
-                    channel->rdma->device.name);
+        return FAIL(channel, err, nc_verbs_map_errno(failure), failure,
+                    "ibv_post_send failed on %s", channel->rdma->device.name);
     return NC_ERR_OK;
 }
 
 /* Move owed credits into *immediate, up to `max`. */
 static void take_owed_credits(struct nc_rdma_channel *channel, uint32_t max,
-                         struct nc_rdma_immediate *immediate)
+                              struct nc_rdma_immediate *immediate)
 {
     while (immediate->count < max && channel->returns.count > 0) {
         uint16_t slot = channel->returns.slots[--channel->returns.count];
@@ -190,8 +191,8 @@ int nc_rdma_channel_post(struct nc_rdma_channel *channel, uint32_t slot, uint32_
     if (slot >= channel->slots || channel->transmit[slot] != NC_RDMA_ACQUIRED)
         return nc_err_set(err, NC_ERR_INVALID, 0, "transmit slot %u was not acquired", slot);
     if (size == 0 || size > channel->slot_bytes)
-        return nc_err_set(err, NC_ERR_INVALID, 0, "invalid message size %u for a %u-byte slot", size,
-                          channel->slot_bytes);
+        return nc_err_set(err, NC_ERR_INVALID, 0, "invalid message size %u for a %u-byte slot",
+                          size, channel->slot_bytes);
     piece = (struct ibv_sge){
         .addr = (uint64_t)(uintptr_t)channel->transmit_slab + (uint64_t)slot * channel->slot_bytes,
         .length = size,
@@ -203,7 +204,8 @@ int nc_rdma_channel_post(struct nc_rdma_channel *channel, uint32_t slot, uint32_
     channel->acquired--;
     channel->transmit[slot] = NC_RDMA_POSTED;
     take_owed_credits(channel, 2, &immediate);
-    return post_write(channel, NC_RDMA_WR_MESSAGE | slot, &piece, immediate.message, &immediate, err);
+    return post_write(channel, NC_RDMA_WR_MESSAGE | slot, &piece, immediate.message, &immediate,
+                      err);
 }
 
 int nc_rdma_channel_release(struct nc_rdma_channel *channel, uint32_t slot, struct nc_err *err)
@@ -237,7 +239,8 @@ static void complete_send(struct nc_rdma_channel *channel, uint64_t id)
 
 /* Validate a receive completion and extract its credits and message. The peer is untrusted. */
 static int complete_receive(struct nc_rdma_channel *channel, const struct ibv_wc *completion,
-                    struct nc_rdma_message *ret_message, int *ret_has_message, struct nc_err *err)
+                            struct nc_rdma_message *ret_message, int *ret_has_message,
+                            struct nc_err *err)
 {
     struct nc_rdma_immediate immediate;
 
@@ -300,7 +303,7 @@ static void poll_failure_cause(struct nc_rdma_channel *channel)
 
 /* Process one batch of completions; *ret_taken is their number. */
 static int poll_completions(struct nc_rdma_channel *channel, struct nc_rdma_message *ret_messages,
-                size_t capacity, size_t *count, int *ret_taken, struct nc_err *err)
+                            size_t capacity, size_t *count, int *ret_taken, struct nc_err *err)
 {
     struct ibv_wc completions[BATCH_ENTRIES];
     size_t max = capacity < BATCH_ENTRIES ? capacity : BATCH_ENTRIES;
@@ -332,10 +335,10 @@ static int poll_completions(struct nc_rdma_channel *channel, struct nc_rdma_mess
         return get_failure(channel, err);
     }
     /* Repost before any new credit is used or returned, so that every write finds a receive. */
-    return nc_rdma_receive_more(channel, receives, err);
+    return nc_rdma_post_receives(channel, receives, err);
 }
 
-static int ack_cq_events_pending(struct nc_rdma_channel *channel, struct nc_err *err)
+static int consume_cq_events(struct nc_rdma_channel *channel, struct nc_err *err)
 {
     const struct nc_rdma *rdma = channel->rdma;
     struct ibv_cq *cq = NULL;
@@ -368,11 +371,11 @@ static int rearm_cq(struct nc_rdma_channel *channel, int *ret_again, struct nc_e
         int code = NC_ERR_OK;
 
         if (ready[i].data.fd == channel->events->fd)
-            code = ack_cq_events_pending(channel, err);
+            code = consume_cq_events(channel, err);
         else if (ready[i].data.fd == channel->timer_fd)
             code = send_keepalive(channel, err);
         else if (ready[i].data.fd != channel->more_fd)
-            loss = nc_rdma_watch(channel->rdma);
+            loss = nc_rdma_poll_device(channel->rdma);
         if (code != NC_ERR_OK)
             return code;
     }
@@ -384,15 +387,15 @@ static int rearm_cq(struct nc_rdma_channel *channel, int *ret_again, struct nc_e
         return NC_ERR_OK;
     failure = channel->cq->context->ops.req_notify_cq(channel->cq, 0);
     if (failure != 0)
-        return FAIL(channel, err, nc_verbs_code(failure), failure, "ibv_req_notify_cq failed on %s",
-                    channel->rdma->device.name);
+        return FAIL(channel, err, nc_verbs_map_errno(failure), failure,
+                    "ibv_req_notify_cq failed on %s", channel->rdma->device.name);
     channel->armed = 1;
     *ret_again = 1;
     return NC_ERR_OK;
 }
 
 static int drain_completions(struct nc_rdma_channel *channel, struct nc_rdma_message *ret_messages,
-                 size_t capacity, size_t *count, struct nc_err *err)
+                             size_t capacity, size_t *count, struct nc_err *err)
 {
     int again = 1;
 

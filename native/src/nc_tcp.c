@@ -91,7 +91,8 @@ int nc_tcp_get(int fd, char *ret_name, size_t size, struct nc_err *err)
     }
     used = strnlen(name, sizeof name);
     if (used >= size)
-        return nc_err_set(err, NC_ERR_LIMIT, 0, "congestion control name needs %zu bytes", used + 1);
+        return nc_err_set(err, NC_ERR_LIMIT, 0, "congestion control name needs %zu bytes",
+                          used + 1);
     memcpy(ret_name, name, used);
     ret_name[used] = '\0';
     return NC_ERR_OK;
@@ -104,19 +105,22 @@ int nc_tcp_set(int fd, const char *name, struct nc_err *err)
     int code;
 
     if (length == 0 || length == NC_TCP_NAME_BYTES)
-        return nc_err_set(err, NC_ERR_INVALID, 0, "congestion control name must have 1 to %d characters",
+        return nc_err_set(err, NC_ERR_INVALID, 0,
+                          "congestion control name must have 1 to %d characters",
                           NC_TCP_NAME_BYTES - 1);
     if (setsockopt(fd, IPPROTO_TCP, TCP_CONGESTION, name, (socklen_t)length) < 0) {
         int saved = errno;
 
-        return nc_err_set(err, errno_to_code(saved), saved, "cannot set congestion control %s", name);
+        return nc_err_set(err, errno_to_code(saved), saved, "cannot set congestion control %s",
+                          name);
     }
     /* Read back: a BPF program may have intercepted the call without changing the socket. */
     code = nc_tcp_get(fd, chosen, sizeof chosen, err);
     if (code != NC_ERR_OK)
         return code;
     if (strncmp(chosen, name, sizeof chosen) != 0)
-        return nc_err_set(err, NC_ERR_DENIED, 0, "set congestion control %s but the socket uses %s", name, chosen);
+        return nc_err_set(err, NC_ERR_DENIED, 0, "set congestion control %s but the socket uses %s",
+                          name, chosen);
     return NC_ERR_OK;
 }
 

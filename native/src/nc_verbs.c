@@ -20,12 +20,13 @@ int nc_verbs_load(void *library, const char *symbol, const char *version, void *
     void *address = dlvsym(library, symbol, version);
 
     if (address == NULL)
-        return nc_err_set(err, NC_ERR_UNAVAILABLE, 0, "libibverbs lacks symbol %s@%s", symbol, version);
+        return nc_err_set(err, NC_ERR_UNAVAILABLE, 0, "libibverbs lacks symbol %s@%s", symbol,
+                          version);
     memcpy(ret_function, &address, sizeof address);
     return NC_ERR_OK;
 }
 
-enum nc_err_code nc_verbs_code(int os_errno)
+enum nc_err_code nc_verbs_map_errno(int os_errno)
 {
     switch (os_errno) {
     case ENOSYS: /* the kernel has no RDMA subsystem, or its modules are not loaded */
@@ -76,7 +77,7 @@ int nc_verbs_open(const char *soname, struct nc_verbs **ret_verbs, struct nc_err
     if (verbs->devices == NULL) {
         int saved = errno;
 
-        code = nc_err_set(err, nc_verbs_code(saved), saved, "ibv_get_device_list failed");
+        code = nc_err_set(err, nc_verbs_map_errno(saved), saved, "ibv_get_device_list failed");
         goto fail;
     }
     if (count <= 0) {
@@ -116,7 +117,8 @@ int nc_verbs_device(const struct nc_verbs *verbs, size_t index, struct nc_verbs_
 
     memset(ret_device, 0, sizeof *ret_device);
     if (index >= verbs->count)
-        return nc_err_set(err, NC_ERR_INVALID, 0, "invalid RDMA device index %zu (count %zu)", index, verbs->count);
+        return nc_err_set(err, NC_ERR_INVALID, 0, "invalid RDMA device index %zu (count %zu)",
+                          index, verbs->count);
     device = verbs->devices[index];
     name = verbs->get_device_name(device);
     if (name == NULL)
@@ -199,7 +201,8 @@ static int query_port(const struct nc_verbs *verbs, struct ibv_context *context,
     memset(&attributes, 0, sizeof attributes);
     failure = verbs->query_port(context, (uint8_t)number, &attributes);
     if (failure != 0)
-        return nc_err_set(err, nc_verbs_code(failure), failure, "ibv_query_port %d failed", number);
+        return nc_err_set(err, nc_verbs_map_errno(failure), failure, "ibv_query_port %d failed",
+                          number);
     memset(ret_port, 0, sizeof *ret_port);
     ret_port->number = number;
     ret_port->state = attributes.state;
@@ -219,18 +222,19 @@ int nc_verbs_ports(const struct nc_verbs *verbs, size_t index, struct nc_verbs_p
 
     *ret_count = 0;
     if (index >= verbs->count)
-        return nc_err_set(err, NC_ERR_INVALID, 0, "invalid RDMA device index %zu (count %zu)", index, verbs->count);
+        return nc_err_set(err, NC_ERR_INVALID, 0, "invalid RDMA device index %zu (count %zu)",
+                          index, verbs->count);
     errno = 0;
     context = verbs->open_device(verbs->devices[index]);
     if (context == NULL) {
         int saved = errno;
 
-        return nc_err_set(err, nc_verbs_code(saved), saved, "ibv_open_device failed");
+        return nc_err_set(err, nc_verbs_map_errno(saved), saved, "ibv_open_device failed");
     }
     memset(&attributes, 0, sizeof attributes);
     failure = verbs->query_device(context, &attributes);
     if (failure != 0) {
-        code = nc_err_set(err, nc_verbs_code(failure), failure, "ibv_query_device failed");
+        code = nc_err_set(err, nc_verbs_map_errno(failure), failure, "ibv_query_device failed");
     } else {
         /* Ports count from 1. */
         for (int number = 1; number <= attributes.phys_port_cnt && code == NC_ERR_OK; number++) {

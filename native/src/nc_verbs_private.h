@@ -20,7 +20,7 @@ int nc_verbs_load(void *library, const char *symbol, const char *version, void *
                   struct nc_err *err);
 
 /* Map an errno of libibverbs to an error code. */
-enum nc_err_code nc_verbs_code(int os_errno);
+enum nc_err_code nc_verbs_map_errno(int os_errno);
 
 /* Convert enum ibv_mtu to bytes; 0 if unknown. */
 int nc_verbs_mtu_bytes(int code);

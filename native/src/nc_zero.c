@@ -19,8 +19,9 @@ bool nc_is_zero_portable(const uint8_t *data, size_t size)
     uint64_t seen = 0;
 
     for (; size >= 64; data += 64, size -= 64) {
-        seen = load_word(data) | load_word(data + 8) | load_word(data + 16) | load_word(data + 24) | load_word(data + 32) |
-               load_word(data + 40) | load_word(data + 48) | load_word(data + 56);
+        seen = load_word(data) | load_word(data + 8) | load_word(data + 16) | load_word(data + 24) |
+               load_word(data + 32) | load_word(data + 40) | load_word(data + 48) |
+               load_word(data + 56);
         if (seen != 0)
             return false;
     }
@@ -49,8 +50,9 @@ AVX2 static __m256i or_64_bytes(const uint8_t *data)
 AVX2 static bool is_zero_avx2(const uint8_t *data, size_t size)
 {
     for (; size >= 256; data += 256, size -= 256) {
-        __m256i seen = _mm256_or_si256(_mm256_or_si256(or_64_bytes(data), or_64_bytes(data + 64)),
-                                       _mm256_or_si256(or_64_bytes(data + 128), or_64_bytes(data + 192)));
+        __m256i seen =
+            _mm256_or_si256(_mm256_or_si256(or_64_bytes(data), or_64_bytes(data + 64)),
+                            _mm256_or_si256(or_64_bytes(data + 128), or_64_bytes(data + 192)));
 
         if (!_mm256_testz_si256(seen, seen))
             return false;

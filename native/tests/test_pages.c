@@ -185,12 +185,13 @@ static void a_peer_that_lies_is_refused(void)
 static int first_step(unsigned int queued, double coding, unsigned int coders)
 {
     return nc_pages_codec_step(&(struct wire_rates){0},
-                               &(struct codec_look){queued, coders, coding, 1e8, 1.2});
+                               &(struct codec_sample){queued, coders, coding, 1e8, 1.2});
 }
 
 static void a_quicker_codec_needs_room_on_the_wire(void)
 {
-    struct codec_look full = {CODEC_LOOK, 2, 1.2, 120e6, 1.2}, behind = {2, 2, 1.5, 100e6, 1.2};
+    struct codec_sample full = {CODEC_SAMPLE_BATCHES, 2, 1.2, 120e6, 1.2},
+                        behind = {2, 2, 1.5, 100e6, 1.2};
     struct wire_rates wire = {0};
     int looks = 0;
 
@@ -210,11 +211,11 @@ static void a_quicker_codec_needs_room_on_the_wire(void)
 
 static void the_codec_follows_what_holds_the_move_up(void)
 {
-    CHECK(first_step(CODEC_LOOK, 0.1, 2) == 1);      /* the wire */
-    CHECK(first_step(CODEC_LOOK, 1.2, 2) == 0);      /* soon the coders as well */
-    CHECK(first_step(CODEC_LOOK, 1.2, 6) == 1);      /* but not where they are many */
-    CHECK(first_step(CODEC_LOOK / 2, 1.5, 2) == -1); /* the coders */
-    CHECK(first_step(0, 0.2, 2) == 0);               /* QEMU */
+    CHECK(first_step(CODEC_SAMPLE_BATCHES, 0.1, 2) == 1);      /* the wire */
+    CHECK(first_step(CODEC_SAMPLE_BATCHES, 1.2, 2) == 0);      /* soon the coders as well */
+    CHECK(first_step(CODEC_SAMPLE_BATCHES, 1.2, 6) == 1);      /* but not where they are many */
+    CHECK(first_step(CODEC_SAMPLE_BATCHES / 2, 1.5, 2) == -1); /* the coders */
+    CHECK(first_step(0, 0.2, 2) == 0);                         /* QEMU */
 }
 
 /* With huge pages or without: the guest finds what was written, and zeros elsewhere. */
@@ -223,20 +224,20 @@ static void pages_land_in_the_memory_of_the_guest(void)
     const uint32_t pages = 3 * 512 + 20;
     const size_t size = (size_t)pages * PAGE;
     uint8_t *memory = mmap(NULL, size, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
-    struct landing landing;
+    struct guest_ram landing;
 
     if (memory == MAP_FAILED)
         abort();
     memset(memory, 0x5a, size);
-    nc_pages_landing_open(&landing, memory, size);
+    nc_pages_ram_open(&landing, memory, size);
     CHECK((uintptr_t)landing.memory % (2 << 20) == 0);
     for (uint32_t i = 700; i < pages; i++) {
-        nc_pages_landing_expect(&landing, i);
+        nc_pages_ram_prepare(&landing, i);
         store32(landing.memory + (size_t)i * PAGE, i);
     }
     for (uint32_t i = 0; i < 100; i++)
-        nc_pages_landing_expect(&landing, UINT32_MAX);
-    nc_pages_landing_close(&landing);
+        nc_pages_ram_prepare(&landing, UINT32_MAX);
+    nc_pages_ram_close(&landing);
     for (uint32_t i = 0; i < pages; i++)
         CHECK(load32(memory + (size_t)i * PAGE) == (i < 700 ? 0 : i));
     (void)munmap(memory, size);
