@@ -73,7 +73,7 @@ static int move(struct world *world, const struct content *content)
     double took = fmax(encoders, link);
 
     nc_hde_learn(&world->chooser, content->class, rung, (size_t)MIB, (size_t)wire,
-                 content->ns[rung] * MIB, content->ns[rung] * MIB * fmax(1, world->contention));
+                 content->ns[rung] * MIB, content->ns[rung] * MIB * fmax(1, world->crowd));
     nc_hde_learn_rest(&world->chooser, (size_t)MIB, world->content_ns * MIB, (size_t)wire,
                       world->wire_ns * wire);
     world->now += took;
@@ -157,7 +157,7 @@ static void a_short_transfer_is_not_at_the_mercy_of_its_first_chunks(void)
 
                 world.chooser.cores = 2;
                 for (int i = 0; i < 16; i++) {
-                    world.contention = i == interrupted ? 10 : 1;
+                    world.crowd = i == interrupted ? 10 : 1;
                     (void)move(&world, contents[c]);
                 }
                 share = best_fixed(&world, contents[c]) * MIB * 16 / world.now;
