@@ -124,45 +124,45 @@ void nc_frame_write(const struct nc_frame *frame, uint32_t seed,
 static const char *validate_hello(const struct nc_frame *frame)
 {
     if (frame->wire_size != NC_FRAME_HELLO_PAYLOAD_BYTES || frame->raw_size != 0)
-        return "invalid hello frame size";
+        return "a hello of another size";
     if (frame->epoch != 0 || frame->sequence != 0)
-        return "hello is not the first frame";
+        return "a hello that is not the first frame";
     if (frame->object != 0 || frame->generation != 0 || frame->offset != 0)
-        return "hello frame names an object";
+        return "a hello that names an object";
     return NULL;
 }
 
 static const char *validate_content(const struct nc_frame *frame, uint32_t max_chunk)
 {
     if (frame->raw_size == 0 || frame->raw_size > max_chunk || frame->raw_size > NC_FRAME_MAX_CHUNK)
-        return "frame content is empty or exceeds the negotiated chunk size";
+        return "content of no bytes, or of more than was agreed";
     if (frame->codec == 0 && (frame->flags & NC_FRAME_DELTA) == 0) {
         if (frame->wire_size != frame->raw_size + NC_FRAME_CHECKSUM_BYTES)
-            return "payload size does not match content plus checksum";
+            return "a payload that is not the content and its checksum";
     } else {
         uint32_t min_size = NC_FRAME_CHECKSUM_BYTES +
                             ((frame->flags & NC_FRAME_DELTA) != 0 ? NC_FRAME_DELTA_BYTES : 0);
 
         if (frame->wire_size <= min_size)
-            return "encoded content is empty";
+            return "coded content of no bytes";
         if (frame->wire_size > frame->raw_size + NC_FRAME_CHECKSUM_BYTES)
-            return "encoded content is larger than the raw content";
+            return "coded content that is larger than the content";
     }
     if (frame->object == 0)
-        return "content frame has no object id";
+        return "content of no object";
     if (frame->offset > (uint64_t)INT64_MAX - frame->raw_size)
-        return "content exceeds the maximum file offset";
+        return "content beyond the end of any file";
     return NULL;
 }
 
 static const char *validate_marker(const struct nc_frame *frame, uint32_t wire_size)
 {
     if (frame->wire_size != wire_size || frame->raw_size != 0)
-        return "invalid payload size for the frame type";
+        return "a payload of another size than its type has";
     if (frame->object == 0)
-        return "ZERO or END frame has no object id";
+        return "a mark in no object";
     if (frame->offset > INT64_MAX)
-        return "ZERO or END frame exceeds the maximum file offset";
+        return "a mark beyond the end of any file";
     return NULL;
 }
 
@@ -171,9 +171,9 @@ static const char *validate_control(const struct nc_frame *frame, uint32_t min_s
 {
     if (frame->wire_size < min_size || frame->wire_size > max_size ||
         frame->wire_size % unit != 0 || frame->raw_size != 0)
-        return "invalid payload size for the frame type";
+        return "a payload of another size than its type has";
     if (frame->object != 0 || frame->generation != 0 || frame->offset != 0)
-        return "control frame names an object";
+        return "a control frame that names an object";
     return NULL;
 }
 
@@ -181,11 +181,11 @@ static const char *validate_frame(const struct nc_frame *frame, uint32_t max_chu
 {
     if ((frame->flags & ~NC_FRAME_DELTA) != 0 ||
         (frame->flags != 0 && frame->type != NC_FRAME_DATA))
-        return "unknown frame flags";
+        return "unknown flags";
     if (frame->codec >= NC_FRAME_CODECS || (frame->codec != 0 && frame->type != NC_FRAME_DATA))
-        return "unknown codec";
+        return "an unknown codec";
     if ((frame->base != 0) != ((frame->flags & NC_FRAME_DELTA) != 0))
-        return "delta flag and base must be set together";
+        return "a base without a delta, or a delta without a base";
     switch (frame->type) {
     case NC_FRAME_HELLO:
     case NC_FRAME_HELLO_ACK:
@@ -203,7 +203,7 @@ static const char *validate_frame(const struct nc_frame *frame, uint32_t max_chu
     case NC_FRAME_BYE:
         return validate_control(frame, 0, 0, 1);
     default:
-        return "unknown frame type";
+        return "an unknown type";
     }
 }
 
@@ -217,16 +217,16 @@ int nc_frame_read(const uint8_t header[NC_FRAME_HEADER_BYTES], uint32_t seed, ui
     memcpy(&wire, header, sizeof wire);
     /* Magic and version come before the checksum: another version may store it elsewhere. */
     if (get_be32(wire.magic) != NC_FRAME_MAGIC)
-        return nc_err_set(err, NC_ERR_PROTOCOL, 0, "invalid frame magic %08x",
+        return nc_err_set(err, NC_ERR_PROTOCOL, 0, "not a frame: it begins with %08x",
                           get_be32(wire.magic));
     if (wire.version != NC_FRAME_VERSION)
-        return nc_err_set(err, NC_ERR_PROTOCOL, 0, "unsupported frame version %u, expected %d",
-                          wire.version, NC_FRAME_VERSION);
+        return nc_err_set(err, NC_ERR_PROTOCOL, 0, "a frame of version %u, not %d", wire.version,
+                          NC_FRAME_VERSION);
     if (get_be32(wire.check) != nc_crc32(seed, &wire, offsetof(struct wire_header, check)))
         return nc_err_set(err, NC_ERR_PROTOCOL, 0,
-                          "frame header checksum mismatch: corrupt or from another link");
+                          "a header whose checksum does not hold, or of another link");
     if (any_nonzero(wire.reserved, sizeof wire.reserved))
-        return nc_err_set(err, NC_ERR_PROTOCOL, 0, "frame header has non-zero reserved bytes");
+        return nc_err_set(err, NC_ERR_PROTOCOL, 0, "a header whose reserved bytes are in use");
     memset(&frame, 0, sizeof frame);
     frame.type = wire.type;
     frame.flags = wire.flags;
@@ -307,15 +307,16 @@ int nc_frame_ack_read(const uint8_t bytes[NC_FRAME_ACK_BYTES], struct nc_frame_a
     ack.offset = get_be64(wire.offset);
     ack.value = get_be64(wire.value);
     if (ack.kind < NC_ACK_CHUNK || ack.kind >= NC_ACK_MAX)
-        return nc_err_set(err, NC_ERR_PROTOCOL, 0, "unknown acknowledgement kind %u", ack.kind);
+        return nc_err_set(err, NC_ERR_PROTOCOL, 0, "an acknowledgement of kind %u", ack.kind);
     if (any_nonzero(wire.reserved, sizeof wire.reserved) ||
         any_nonzero(wire.reserved2, sizeof wire.reserved2))
-        return nc_err_set(err, NC_ERR_PROTOCOL, 0, "acknowledgement has non-zero reserved bytes");
+        return nc_err_set(err, NC_ERR_PROTOCOL, 0,
+                          "an acknowledgement whose reserved bytes are in use");
     if (ack.object == 0)
-        return nc_err_set(err, NC_ERR_PROTOCOL, 0, "acknowledgement has no object id");
+        return nc_err_set(err, NC_ERR_PROTOCOL, 0, "an acknowledgement of no object");
     if (ack.offset > INT64_MAX || !is_valid_ack_value(&ack))
         return nc_err_set(err, NC_ERR_PROTOCOL, 0,
-                          "invalid acknowledgement: kind %u, offset %llu, value %llu", ack.kind,
+                          "an acknowledgement of kind %u at %llu with %llu", ack.kind,
                           (unsigned long long)ack.offset, (unsigned long long)ack.value);
     *ret_ack = ack;
     return NC_ERR_OK;
