@@ -107,7 +107,7 @@ class Failover:
         self._surveyed = float("-inf")
         self._nursery: trio.Nursery | None = None
 
-    # --- Lease --- ----------------------------------------------------------------------------------
+    # --- Lease ----------------------------------------------------------------------------------
 
     def _fenced(self) -> None:
         self._doubt = True

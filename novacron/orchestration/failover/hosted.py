@@ -133,7 +133,7 @@ class HostedMachines:
         """Last reported state of each node whose heartbeats are missing."""
         self._starts = trio.CapacityLimiter(settings.parallel_starts)
 
-    # --- Queries --- -------------------------------------------------------------------------------
+    # --- Queries -------------------------------------------------------------------------------
 
     def ids(self) -> Collection[str]:
         return self._inventory.machines.keys()
@@ -183,7 +183,7 @@ class HostedMachines:
     async def unmark(self, id: str) -> None:
         await self._fence.unmark(id)
 
-    # --- Power state --- ---------------------------------------------------------------------------
+    # --- Power state ---------------------------------------------------------------------------
 
     async def watch(self, ids: Collection[str], until: float | None) -> Collection[str]:
         running = [id for id in ids if self.runs(id)]

@@ -82,7 +82,7 @@ class NameRegistry:
         self._missing: set[str] = set()
         """Ids of the VMs that are in the catalog, but not on their node."""
 
-    # --- Reserving --- -------------------------------------------------------------------------------
+    # --- Reserving -------------------------------------------------------------------------------
 
     async def check(self, name: str, vm_id: str) -> None:
         for claim in await self._claims(name, self._known(name)) if self._suspects(name) else ():

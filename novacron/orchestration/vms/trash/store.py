@@ -111,7 +111,7 @@ class TrashStore:
         """Return whether the directory of *vm* exists in each of its pools."""
         return all([await driver_for(self._pools, name).has_vm(vm.id) for name in pools_of_vm(vm)])
 
-    # --- Adding --- ------------------------------------------------------------------------------
+    # --- Adding ------------------------------------------------------------------------------
 
     def mark(self, reason: DisplacedBy) -> Displaced:
         """Return the reason and expiry time for an entry that goes to the trash now."""
