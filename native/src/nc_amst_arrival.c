@@ -1,32 +1,31 @@
-/* What arrived and waits for a disk: where it is kept, and the threads that write it. */
+/* Receive buffers (arrivals): their pool, the write queue and the writer threads. */
 #include <stdlib.h>
 
 #include "nc_amst_internal.h"
 
-/* The least room; each size is twice the one before, so that what is held is at most twice what the
- * window allows. */
-#define LEAST_ROOM 8192u
-/* So many of a size are kept for the next frames: fresh memory costs more than a copy into it. */
-#define SPARES 16
+/* Size classes double from here, so memory use is at most twice the receive window. */
+#define MIN_BUFFER_BYTES 8192u
+/* Buffers pooled per size class: fresh memory costs more than the copy into it. */
+#define MAX_SPARE_BUFFERS 16
 
 struct nc_arrival *nc_arrival_take(struct nc_amst *engine, size_t size)
 {
     struct nc_arrival *arrival;
-    unsigned room = 0;
+    unsigned size_class = 0;
 
-    while ((size_t)LEAST_ROOM << room < sizeof *arrival + size)
-        room++;
+    while ((size_t)MIN_BUFFER_BYTES << size_class < sizeof *arrival + size)
+        size_class++;
     (void)pthread_mutex_lock(&engine->lock);
-    arrival = engine->spares[room];
+    arrival = engine->spares[size_class];
     if (arrival != NULL) {
-        engine->spares[room] = arrival->next;
-        engine->spare_count[room]--;
+        engine->spares[size_class] = arrival->next;
+        engine->spare_count[size_class]--;
     }
     (void)pthread_mutex_unlock(&engine->lock);
     if (arrival == NULL)
-        arrival = malloc((size_t)LEAST_ROOM << room);
+        arrival = malloc((size_t)MIN_BUFFER_BYTES << size_class);
     if (arrival != NULL)
-        arrival->room = room;
+        arrival->size_class = size_class;
     return arrival;
 }
 
@@ -35,10 +34,10 @@ void nc_arrival_give(struct nc_amst *engine, struct nc_arrival *arrival)
     if (arrival == NULL)
         return;
     (void)pthread_mutex_lock(&engine->lock);
-    if (engine->spare_count[arrival->room] < SPARES) {
-        engine->spare_count[arrival->room]++;
-        arrival->next = engine->spares[arrival->room];
-        engine->spares[arrival->room] = arrival;
+    if (engine->spare_count[arrival->size_class] < MAX_SPARE_BUFFERS) {
+        engine->spare_count[arrival->size_class]++;
+        arrival->next = engine->spares[arrival->size_class];
+        engine->spares[arrival->size_class] = arrival;
         arrival = NULL;
     }
     (void)pthread_mutex_unlock(&engine->lock);

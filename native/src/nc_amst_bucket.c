@@ -1,16 +1,15 @@
 /* Token buckets. */
 #include "nc_amst_internal.h"
 
-/* What may be sent at once after a rest: enough for a timer's lateness, little enough not to fill a
- * queue on the way. */
+/* Burst after an idle period: covers timer latency without filling queues on the path. */
 #define BURST_SECONDS 0.02
-#define BURST_MINIMUM 65536.0
+#define MIN_BURST_BYTES 65536.0
 
 static double burst(const struct nc_bucket *bucket)
 {
     double bytes = (double)bucket->rate * BURST_SECONDS;
 
-    return bytes > BURST_MINIMUM ? bytes : BURST_MINIMUM;
+    return bytes > MIN_BURST_BYTES ? bytes : MIN_BURST_BYTES;
 }
 
 static void refill(struct nc_bucket *bucket, uint64_t now_ns)
@@ -33,13 +32,13 @@ void nc_bucket_set(struct nc_bucket *bucket, uint64_t rate, uint64_t now_ns)
         refill(bucket, now_ns);
     bucket->rate = rate;
     bucket->last_ns = now_ns;
-    /* A debt made at a high rate is not to be paid off at a low one. */
+    /* Debt incurred at a high rate would take too long to repay at a low one. */
     if (bucket->tokens < 0)
         bucket->tokens = 0;
 }
 
-/* For a rate that changes every second: were its debt forgiven each time, a chunk a second would
- * pass whatever the rate. The wait never gets longer. */
+/* Change the rate, keeping the debt but never lengthening the wait. For rates that change every
+ * second: forgiving the debt each time would pass one chunk per second at any rate. */
 void nc_bucket_adjust(struct nc_bucket *bucket, uint64_t rate, uint64_t now_ns)
 {
     if (bucket->rate == 0 || rate == 0) {

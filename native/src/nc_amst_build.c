@@ -1,4 +1,4 @@
-/* The frames a stream sends: what is next, read, sealed, and given to the transport. */
+/* Builds a stream's next outgoing frame and passes it to the transport. */
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
@@ -10,18 +10,18 @@ uint8_t *nc_stream_area(struct nc_stream *stream)
 {
     if (stream->out.slab == NULL && stream->channel == NULL)
         stream->out.slab = nc_slab_take(stream->thread);
-    return stream->out.slab; /* a slot was acquired before there was work for it */
+    return stream->out.slab; /* RDMA: the slot was acquired before scheduling */
 }
 
 void nc_stream_area_back(struct nc_stream *stream)
 {
     if (stream->channel != NULL)
-        return; /* the next frame takes the slot, or the channel's end */
+        return; /* the slot is kept for the next frame, or freed with the channel */
     nc_slab_give(stream->thread, stream->out.slab);
     stream->out.slab = NULL;
 }
 
-/* The payload lies behind the header's place in `area`. */
+/* Seal a frame whose payload already follows the header in `area`. */
 static int seal(struct nc_stream *stream, struct nc_frame *frame, uint8_t *area, size_t size)
 {
     return nc_stream_seal(stream, frame, area, area + NC_FRAME_HEADER_BYTES, size, NULL, 0);
@@ -52,7 +52,7 @@ static bool build_segment(struct nc_stream *stream, struct nc_flight *flight)
         flight->bytes = segment->size;
         flight->credit = segment->size;
         nc_flight_charge(stream, flight);
-        /* There may be more where this came from, for another stream. */
+        /* The pipe may have more data for another stream. */
         nc_pipe_wake(object);
         (void)pthread_mutex_unlock(&link->lock);
     }
@@ -110,7 +110,7 @@ static bool build_acks(struct nc_stream *stream, const struct nc_frame_ack *acks
     return seal(stream, &frame, stream->out.small, count * NC_FRAME_ACK_BYTES) == NC_ERR_OK;
 }
 
-/* True when there is a frame to send, or when it is worth asking again at once. */
+/* Build the next frame. Returns true if one is ready or an immediate retry may find one. */
 bool nc_stream_next_frame(struct nc_stream *stream)
 {
     struct nc_amst_link *link = stream->link;
@@ -134,7 +134,7 @@ bool nc_stream_next_frame(struct nc_stream *stream)
     }
     if (stream->said_bye && stream->heard_bye) {
         (void)pthread_mutex_unlock(&link->lock);
-        /* Over RDMA when it is delivered, which the channel's next completion tells. */
+        /* RDMA closes once a completion confirms that the BYE was delivered. */
         if (stream->channel == NULL)
             nc_stream_break(stream, NC_ERR_OK, 0);
         return false;

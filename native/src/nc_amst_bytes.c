@@ -1,4 +1,4 @@
-/* The bytes of objects: how they are read and written, and where there are none. */
+/* Reads and writes object data, including holes in sparse files. */
 #define _GNU_SOURCE
 
 #include <errno.h>
@@ -12,7 +12,7 @@
 #include "nc_copy.h"
 #include "nc_zero.h"
 
-/* Holes are kept in units of a page: file systems know no smaller ones that matter. */
+/* Holes are handled in pages; smaller ones do not matter to file systems. */
 #define BLOCK_BYTES 4096
 
 int nc_object_read(const struct nc_amst_object *object, uint64_t offset, size_t size, uint8_t *area,
@@ -30,10 +30,10 @@ int nc_object_read(const struct nc_amst_object *object, uint64_t offset, size_t 
         if (got > 0)
             have += (size_t)got;
         else if (got == 0)
-            return nc_err_set(err, NC_ERR_LIMIT, 0, "the source ended at %llu, before its size",
+            return nc_err_set(err, NC_ERR_LIMIT, 0, "unexpected end of source at offset %llu",
                               (unsigned long long)(offset + have));
         else if (errno != EINTR)
-            return nc_err_set(err, NC_ERR_SYSTEM, errno, "reading the source failed");
+            return nc_err_set(err, NC_ERR_SYSTEM, errno, "cannot read the source");
     }
     return NC_ERR_OK;
 }
@@ -48,13 +48,13 @@ static int write_at(int fd, const uint8_t *data, size_t size, uint64_t offset, s
             size -= (size_t)put;
             offset += (uint64_t)put;
         } else if (put == 0 || errno != EINTR) {
-            return nc_err_set(err, NC_ERR_SYSTEM, put == 0 ? EIO : errno, "writing failed");
+            return nc_err_set(err, NC_ERR_SYSTEM, put == 0 ? EIO : errno, "cannot write the target");
         }
     }
     return NC_ERR_OK;
 }
 
-/* Whether a block of zeros need not be written, since the target reads as zero there. */
+/* Return whether the block is all zeros and the target already reads as zero there. */
 static bool is_there(const struct nc_amst_object *object, const uint8_t *data, size_t size,
                      uint64_t offset)
 {
@@ -131,10 +131,10 @@ uint64_t nc_object_next_data(const struct nc_amst_object *object, uint64_t offse
 
     if (found >= 0)
         return (uint64_t)found;
-    /* ENXIO: nothing but a hole up to the end. Anything else: the file system knows no holes. */
+    /* ENXIO: a hole extends to the end. Other errors: the file system does not support holes. */
     if (errno != ENXIO)
         return offset;
-    /* Beyond the end of a file that became shorter there is no hole either: reading it will say. */
+    /* A truncated file must not pass as a hole: let the read report the error. */
     if (fstat(object->fd, &file) != 0 || (uint64_t)file.st_size < object->size)
         return offset;
     return object->size;

@@ -1,4 +1,4 @@
-/* The frames that carry a chunk of an object: looked for among holes, read, encoded, sealed. */
+/* Builds the frame for one chunk: detect holes, read, encode and seal. */
 #include <endian.h>
 #include <errno.h>
 #include <stdlib.h>
@@ -7,7 +7,7 @@
 #include "nc_amst_internal.h"
 #include "nc_crc.h"
 
-/* The content stays where it is: header, content and checksum go out as three pieces. */
+/* Queue a frame without copying: header, content and checksum are three iovecs. */
 static void send_in_place(struct nc_stream *stream, struct nc_frame *frame, const uint8_t *content,
                           size_t size, uint32_t checksum)
 {
@@ -28,7 +28,7 @@ static void send_in_place(struct nc_stream *stream, struct nc_frame *frame, cons
     out->active = true;
 }
 
-/* Turns the flight of one chunk that lies in a hole into one of all the hole's chunks. */
+/* Extend a single-chunk flight to all unsent chunks that follow in the same hole. */
 static void widen(struct nc_stream *stream, struct nc_flight *flight, uint64_t next_data)
 {
     struct nc_amst_object *object = flight->object;
@@ -49,7 +49,7 @@ static void widen(struct nc_stream *stream, struct nc_flight *flight, uint64_t n
     nc_flight_shrink(stream, flight, 0);
 }
 
-/* A frame without bytes for the zeros of the flight. The lock is held, and given back. */
+/* Build a ZERO frame for the flight. Called with the link lock held; releases it. */
 static bool send_zeros(struct nc_stream *stream, struct nc_flight *flight, uint64_t next_data)
 {
     struct nc_amst_object *object = flight->object;
@@ -78,23 +78,22 @@ static bool send_zeros(struct nc_stream *stream, struct nc_flight *flight, uint6
     return code == NC_ERR_OK;
 }
 
-/* The flight stays on the stream's list, and is put back with all others. */
+/* Fail the stream for lack of memory. The flight is requeued with the stream's others. */
 static bool no_memory(struct nc_stream *stream)
 {
     nc_stream_break(stream, NC_ERR_MEMORY, ENOMEM);
     return false;
 }
 
-/* The chunk's content, in `area` or where it lies. NULL: it could not be read, and the object
- * failed.
- */
-static const uint8_t *load(struct nc_stream *stream, struct nc_flight *flight, bool lies_still,
+/* Return the chunk's content, read into `area` or in place. On error, fail the object and return
+ * NULL. */
+static const uint8_t *load(struct nc_stream *stream, struct nc_flight *flight, bool stable_memory,
                            uint8_t *area)
 {
     struct nc_amst_object *object = flight->object;
     struct nc_err err = {.code = NC_ERR_OK};
 
-    if (lies_still)
+    if (stable_memory)
         return object->source + flight->offset;
     area += NC_FRAME_HEADER_BYTES;
     if (nc_object_read(object, flight->offset, (size_t)flight->bytes, area, &err) == NC_ERR_OK)
@@ -117,9 +116,9 @@ bool nc_stream_build_chunk(struct nc_stream *stream, struct nc_flight *flight)
                              .offset = flight->offset,
                              .raw_size = (uint32_t)flight->bytes};
     size_t size = (size_t)flight->bytes;
-    bool counts = object->coding.policy != NC_AMST_CODING_OFF;
-    bool lies_still = object->stable && object->source != NULL;
-    bool in_place = lies_still && link->options.encrypt == 0 && stream->channel == NULL;
+    bool encodes = object->coding.policy != NC_AMST_CODING_OFF;
+    bool stable_memory = object->stable && object->source != NULL;
+    bool in_place = stable_memory && link->options.encrypt == 0 && stream->channel == NULL;
     struct nc_coded coded = {.data = NULL};
     uint64_t read_ns = 0;
     uint64_t seal_ns = 0;
@@ -145,14 +144,14 @@ bool nc_stream_build_chunk(struct nc_stream *stream, struct nc_flight *flight)
         if (area == NULL)
             return no_memory(stream);
     }
-    if (counts)
+    if (encodes)
         read_ns = nc_cpu_ns();
-    content = load(stream, flight, lies_still, area);
+    content = load(stream, flight, stable_memory, area);
     if (content == NULL)
         return true;
     checksum = nc_crc32(0, content, size);
     loaded = nc_now_ns();
-    if (counts) {
+    if (encodes) {
         read_ns = nc_cpu_ns() - read_ns;
         nc_encode(stream, flight, content, size, &coded);
     }
@@ -162,7 +161,7 @@ bool nc_stream_build_chunk(struct nc_stream *stream, struct nc_flight *flight)
             return no_memory(stream);
     }
     (void)pthread_mutex_lock(&link->lock);
-    if (counts) {
+    if (encodes) {
         nc_encode_charge(object, NC_AMST_STAGE_READ, read_ns);
         nc_hde_learn_rest(&link->chooser, size, (double)(loaded - began), stream->spent_wire,
                           (double)stream->spent_ns);
@@ -193,7 +192,7 @@ bool nc_stream_build_chunk(struct nc_stream *stream, struct nc_flight *flight)
     frame.codec = coded.codec;
     frame.flags = coded.flags;
     frame.base = coded.base;
-    if (counts)
+    if (encodes)
         seal_ns = nc_cpu_ns();
     loaded = nc_now_ns();
     if (coded.data != NULL)
@@ -201,7 +200,7 @@ bool nc_stream_build_chunk(struct nc_stream *stream, struct nc_flight *flight)
     else
         code = nc_stream_seal(stream, &frame, area, content, size, tail, sizeof tail);
     stream->spent_ns += nc_now_ns() - loaded;
-    if (counts)
+    if (encodes)
         seal_ns = nc_cpu_ns() - seal_ns;
     (void)pthread_mutex_lock(&link->lock);
     nc_encode_charge(object, NC_AMST_STAGE_SEAL, seal_ns);

@@ -1,5 +1,5 @@
-/* What a chunk was before it was encoded. Every size is known before anything is decoded: what
- * comes out is at most the content that was agreed on, in areas that are there already. */
+/* Decodes received chunks. All sizes are known in advance: output goes to fixed buffers and never
+ * exceeds the negotiated chunk size. */
 #include <string.h>
 #include <unistd.h>
 
@@ -16,7 +16,7 @@ static int undo_codec(struct nc_desk *desk, const struct nc_frame *frame, const 
     struct nc_codec *codec = nc_desk_codec(desk);
 
     if (area == NULL || codec == NULL)
-        return nc_err_set(err, NC_ERR_MEMORY, 0, "no memory to decode in");
+        return nc_err_set(err, NC_ERR_MEMORY, 0, "cannot allocate a decode buffer");
     ret_decoded->data = area;
     ret_decoded->size = size;
     return nc_codec_decode(codec, frame->codec, coded, coded_size, area, size, err);
@@ -32,7 +32,7 @@ int nc_decode(struct nc_desk *desk, unsigned codecs, const struct nc_frame *fram
     if ((frame->codec != NC_CODEC_RAW && (codecs >> frame->codec & 1) == 0) ||
         (frame->flags != 0 && (codecs & NC_AMST_DELTA) == 0))
         return nc_err_set(err, NC_ERR_PROTOCOL, 0,
-                          "a chunk is encoded in a way that was not agreed on (codec %u%s)",
+                          "chunk encoding was not negotiated (codec %u%s)",
                           frame->codec, frame->flags != 0 ? ", delta" : "");
     *ret_decoded =
         (struct nc_decoded){.data = payload, .size = size, .checksum = get32(payload + size)};
@@ -45,7 +45,7 @@ int nc_decode(struct nc_desk *desk, unsigned codecs, const struct nc_frame *fram
         if (delta_size == 0 || delta_size > frame->raw_size ||
             (frame->codec == NC_CODEC_RAW && delta_size != ret_decoded->size))
             return nc_err_set(err, NC_ERR_PROTOCOL, 0,
-                              "a difference declares %u bytes, in a chunk of %u", delta_size,
+                              "invalid delta size %u for a chunk of %u bytes", delta_size,
                               frame->raw_size);
         if (frame->codec != NC_CODEC_RAW)
             code = undo_codec(desk, frame, ret_decoded->data, ret_decoded->size, delta_size,
@@ -58,12 +58,12 @@ int nc_decode(struct nc_desk *desk, unsigned codecs, const struct nc_frame *fram
                           err);
     if (code == NC_ERR_OK &&
         nc_crc32(0, ret_decoded->data, frame->raw_size) != ret_decoded->checksum)
-        code = nc_err_set(err, NC_ERR_INTEGRITY, 0, "a chunk's content has another checksum");
+        code = nc_err_set(err, NC_ERR_INTEGRITY, 0, "chunk checksum mismatch");
     ret_decoded->cpu_ns = nc_cpu_ns() - cpu;
     return code;
 }
 
-/* The object's base at the frame's place, or NULL where it is none. */
+/* Return the delta base at the frame's offset, or NULL if it is unavailable. */
 static const uint8_t *base_of(struct nc_desk *desk, const struct nc_amst_object *object,
                               const struct nc_frame *frame)
 {
@@ -82,8 +82,7 @@ static const uint8_t *base_of(struct nc_desk *desk, const struct nc_amst_object 
         if (got < 0)
             return NULL;
         if (got == 0) {
-            /* A target that is being written is as long as what was written so far: it reads as
-             * zero behind that. */
+            /* A partly written target reads as zero beyond its current end. */
             memset(area + have, 0, frame->raw_size - have);
             break;
         }
@@ -101,12 +100,12 @@ int nc_decode_delta(struct nc_desk *desk, const struct nc_amst_object *object,
     int code;
 
     if (area == NULL)
-        return nc_err_set(err, NC_ERR_MEMORY, 0, "no memory to decode in");
+        return nc_err_set(err, NC_ERR_MEMORY, 0, "cannot allocate a decode buffer");
     if (base == NULL || nc_crc32(0, base, frame->raw_size) != decoded->base_checksum)
-        return nc_err_set(err, NC_ERR_NOT_FOUND, 0, "a difference to a base that is not here");
+        return nc_err_set(err, NC_ERR_NOT_FOUND, 0, "delta base is missing or differs");
     code = nc_delta_decode(decoded->data, decoded->size, base, area, frame->raw_size, err);
     if (code == NC_ERR_OK && nc_crc32(0, area, frame->raw_size) != decoded->checksum)
-        code = nc_err_set(err, NC_ERR_INTEGRITY, 0, "a chunk's content has another checksum");
+        code = nc_err_set(err, NC_ERR_INTEGRITY, 0, "chunk checksum mismatch");
     decoded->data = area;
     decoded->size = frame->raw_size;
     decoded->cpu_ns += nc_cpu_ns() - cpu;

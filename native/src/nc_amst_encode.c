@@ -1,6 +1,5 @@
-/* How a chunk is encoded: zeros are found, what differs from a base is taken, and what is left goes
- * through the codec that gets it over soonest. Each step but the first may turn out not to pay, and
- * then the chunk is sent as it is. */
+/* Encodes chunks: zero detection, a delta against the base, then the codec that minimises transfer
+ * time. The last two steps are skipped when they do not pay off. */
 #include <string.h>
 #include <unistd.h>
 
@@ -10,35 +9,34 @@
 #include "nc_delta.h"
 #include "nc_zero.h"
 
-/* A difference of more than this share of the chunk is not worth what it costs the receiver; the
- * codecs do better on the whole then (measured at 256 changed words a page). */
-#define DELTA_WORTH(size) ((size) / 10 * 7)
-/* A codec has to save this share. */
-#define CODEC_WORTH(size) ((size) - (size) / 64)
-/* Less than this is not given to a codec: it is one packet anyway. */
-#define CODEC_LEAST 512
-/* What is looked at to tell what content it is: so many pieces, spread over the chunk; shorter ones
- * where a chunk takes less than so long. */
+/* A larger delta is not worth the receiver's cost, and compressing the whole chunk does better
+ * (measured at 256 changed words per page). */
+#define MAX_DELTA_BYTES(size) ((size) / 10 * 7)
+/* A codec must save at least 1/64. */
+#define MAX_CODED_BYTES(size) ((size) - (size) / 64)
+/* Smaller inputs fit in one packet and are not compressed. */
+#define MIN_CODEC_INPUT_BYTES 512
+/* Content is classified from pieces spread over the chunk. Short pieces are used when the chunk is
+ * expected to take less than SAMPLE_SHORT_NS. */
 #define SAMPLE_PIECES 4
 #define SAMPLE_BYTES (16u * 1024)
 #define SAMPLE_SHORT_BYTES (4u * 1024)
 #define SAMPLE_SHORT_NS 5e6
-/* Samples take this share of the time at most. A chunk without one of its own is taken for the
- * least compressible of the last few, so that content that varies does not have codecs try in vain.
- */
+/* Sampling takes at most this share of the time. An unsampled chunk gets the least compressible
+ * recent class, so that mixed content does not waste codec attempts. */
 #define SAMPLE_SHARE 0.01
-#define SAMPLE_LEAST_OF 4
-/* CPU time that encoding may take at once after a rest. */
+#define RECENT_SAMPLES 4
+/* CPU time that encoding may use in a burst after an idle period. */
 #define BUDGET_BURST_NS 50e6
-/* Changes of codec are kept for people, who cannot read more than this. */
-#define CHANGES_APART_NS UINT64_C(200000000)
+/* The codec change log is for people, so it is rate-limited. */
+#define CHANGE_LOG_INTERVAL_NS UINT64_C(200000000)
 
 void nc_encode_charge(struct nc_amst_object *object, enum nc_amst_stage stage, uint64_t ns)
 {
     object->coded.cpu_ns[stage] += ns;
 }
 
-/* --- The CPU that may be used --- */
+/* --- CPU budget --- */
 
 static bool budget_left(struct nc_amst *engine, uint64_t now_ns)
 {
@@ -66,10 +64,10 @@ static void budget_take(struct nc_amst *engine, uint64_t cpu_ns)
     (void)pthread_mutex_unlock(&engine->lock);
 }
 
-/* --- The base --- */
+/* --- Deltas --- */
 
-/* The content itself in the ranges that the receiver holds, zeros elsewhere. False: it holds
- * nothing of this chunk. */
+/* Build the base in `area`: content in the ranges that the receiver holds, zeros elsewhere. Returns
+ * false if it holds none of this chunk. */
 static bool lay_out(const struct nc_amst_object *object, uint64_t offset, const uint8_t *content,
                     size_t size, uint8_t *area)
 {
@@ -126,7 +124,7 @@ static const uint8_t *base_of(struct nc_desk *desk, const struct nc_amst_object 
     return area;
 }
 
-/* Fills `coded` with the difference, behind the place of what says how it is to be read. */
+/* Store the chunk's delta and its header in `coded`, if the delta is small enough. */
 static void take_delta(struct nc_desk *desk, const struct nc_amst_object *object, uint64_t offset,
                        const uint8_t *content, size_t size, struct nc_coded *coded)
 {
@@ -134,10 +132,10 @@ static void take_delta(struct nc_desk *desk, const struct nc_amst_object *object
     uint8_t *area = base != NULL ? nc_desk_work(desk, NC_WORK_DELTA) : NULL;
     size_t delta;
 
-    if (area == NULL || DELTA_WORTH(size) <= NC_FRAME_DELTA_BYTES)
+    if (area == NULL || MAX_DELTA_BYTES(size) <= NC_FRAME_DELTA_BYTES)
         return;
     delta = nc_delta_encode(content, base, size, area + NC_FRAME_DELTA_BYTES,
-                            DELTA_WORTH(size) - NC_FRAME_DELTA_BYTES);
+                            MAX_DELTA_BYTES(size) - NC_FRAME_DELTA_BYTES);
     if (delta == 0)
         return;
     put32(area, nc_crc32(0, base, size));
@@ -148,7 +146,7 @@ static void take_delta(struct nc_desk *desk, const struct nc_amst_object *object
     coded->base = object->base_id;
 }
 
-/* --- The codec --- */
+/* --- Compression --- */
 
 static int sample(struct nc_desk *desk, unsigned codecs, const uint8_t *content, size_t size,
                   size_t piece)
@@ -186,8 +184,8 @@ static void note_change(struct nc_amst_object *object, const struct nc_hde_choos
                         : info->changes[(info->change_count - 1) % NC_AMST_CHANGES].at_ns;
     const struct nc_hde_known *known = &chooser->known[content_class][to];
 
-    if (info->change_count > 1 && now_ns - last < CHANGES_APART_NS)
-        return; /* content that varies: each chunk has its own */
+    if (info->change_count > 1 && now_ns - last < CHANGE_LOG_INTERVAL_NS)
+        return; /* mixed content can change codec on every chunk */
     info->changes[info->change_count++ % NC_AMST_CHANGES] = (struct nc_amst_change){
         .at_ns = now_ns,
         .from = from,
@@ -204,13 +202,13 @@ static int least_class(const struct nc_amst_object *object)
 {
     int least = NC_HDE_CLASSES - 1;
 
-    for (uint32_t i = 0; i < object->samples && i < SAMPLE_LEAST_OF; i++)
+    for (uint32_t i = 0; i < object->samples && i < RECENT_SAMPLES; i++)
         least = object->classes[i] < least ? object->classes[i] : least;
     return least;
 }
 
-/* The rung for this chunk, and the class of its content: the object's may be another one by the
- * time the chunk is encoded, since other threads take its chunks as well. */
+/* Choose the codec rung for a chunk. Also returns its content class, because other threads may
+ * change the object's class before the chunk is encoded. */
 static int choose(struct nc_stream *stream, struct nc_amst_object *object, const uint8_t *content,
                   size_t size, uint64_t now_ns, int *ret_class)
 {
@@ -219,9 +217,9 @@ static int choose(struct nc_stream *stream, struct nc_amst_object *object, const
     uint32_t ladder =
         nc_hde_ladder(link->options.codecs, object->coding.level_min, object->coding.level_max);
     enum nc_hde_why why = NC_HDE_WHY_CONTENT;
-    bool affordable = budget_left(link->engine, now_ns);
+    bool within_budget = budget_left(link->engine, now_ns);
     double expected_ns;
-    bool look;
+    bool should_sample;
     int class;
     int rung = NC_HDE_RAW;
 
@@ -234,16 +232,16 @@ static int choose(struct nc_stream *stream, struct nc_amst_object *object, const
     expected_ns =
         (double)size * chooser->cores / nc_hde_goodput(chooser, class, chooser->best[class]);
     object->sample_credit_ns += SAMPLE_SHARE * expected_ns;
-    look = object->sample_credit_ns >= object->sample_ns;
+    should_sample = object->sample_credit_ns >= object->sample_ns;
     (void)pthread_mutex_unlock(&link->lock);
-    if (look) {
+    if (should_sample) {
         uint64_t cpu = nc_cpu_ns();
 
         class = sample(&stream->thread->desk, link->options.codecs, content, size,
                        expected_ns < SAMPLE_SHORT_NS ? SAMPLE_SHORT_BYTES : SAMPLE_BYTES);
         cpu = nc_cpu_ns() - cpu;
         (void)pthread_mutex_lock(&link->lock);
-        object->classes[object->samples++ % SAMPLE_LEAST_OF] = (uint8_t)class;
+        object->classes[object->samples++ % RECENT_SAMPLES] = (uint8_t)class;
         object->sample_credit_ns = 0;
         object->sample_ns = (double)cpu;
         nc_encode_charge(object, NC_AMST_STAGE_SAMPLE, cpu);
@@ -251,15 +249,15 @@ static int choose(struct nc_stream *stream, struct nc_amst_object *object, const
         budget_take(link->engine, cpu);
     }
     (void)pthread_mutex_lock(&link->lock);
-    if (affordable) {
+    if (within_budget) {
         chooser->allowed = ladder;
         rung = nc_hde_decide(chooser, class, size, &why);
     } else {
         object->coded.budget_chunks++;
         why = NC_HDE_WHY_CPU;
     }
-    /* What is tried for once is not a change. */
-    if (!affordable || rung == chooser->best[class]) {
+    /* A one-off probe does not count as a change. */
+    if (!within_budget || rung == chooser->best[class]) {
         if (object->rung != rung &&
             object->coded.chunks[0] + object->coded.chunks[1] + object->coded.chunks[2] > 0)
             note_change(object, chooser, class, object->rung, rung, (int)why, now_ns);
@@ -282,12 +280,12 @@ static void learn(struct nc_stream *stream, struct nc_amst_object *object, int c
     (void)pthread_mutex_lock(&stream->link->lock);
     known = &chooser->known[content_class][rung];
     if (known->count > 0 && (ratio < 0.7 * known->ratio || ratio > 1.5 * known->ratio))
-        object->sample_credit_ns = object->sample_ns; /* not what was expected: look again */
+        object->sample_credit_ns = object->sample_ns; /* unexpected ratio: sample again */
     nc_hde_learn(chooser, content_class, rung, size, coded, (double)cpu_ns, (double)took_ns);
     (void)pthread_mutex_unlock(&stream->link->lock);
 }
 
-/* Puts what `coded` has (else the content) through a codec, where that makes it smaller. */
+/* Compress the data in `coded`, or else the content, if that makes it smaller. */
 static void take_codec(struct nc_stream *stream, struct nc_amst_object *object,
                        const uint8_t *content, size_t size, struct nc_coded *coded)
 {
@@ -305,7 +303,7 @@ static void take_codec(struct nc_stream *stream, struct nc_amst_object *object,
     uint64_t cpu;
     size_t out = 0;
 
-    if (input_size < CODEC_LEAST)
+    if (input_size < MIN_CODEC_INPUT_BYTES)
         return;
     if (adaptive) {
         rung = choose(stream, object, input, input_size, began, &class);
@@ -320,7 +318,7 @@ static void take_codec(struct nc_stream *stream, struct nc_amst_object *object,
     began = nc_now_ns();
     cpu = nc_cpu_ns();
     if (nc_codec_encode(desk->codec, id, level, input, input_size, area + head,
-                        CODEC_WORTH(input_size), &out, NULL) != NC_ERR_OK)
+                        MAX_CODED_BYTES(input_size), &out, NULL) != NC_ERR_OK)
         out = 0;
     cpu = nc_cpu_ns() - cpu;
     if (adaptive)

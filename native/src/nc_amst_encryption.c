@@ -39,7 +39,7 @@ int nc_stream_keys(struct nc_stream *stream, struct nc_err *err)
     return open_key(stream, false, 0, &stream->receiving.aead, err);
 }
 
-/* A key serves for so many frames and bytes, far below what AES-GCM bears; then comes the next. */
+/* Rotate the sending key at its frame or byte limit, both far below AES-GCM's. */
 static int rekey(struct nc_stream *stream, struct nc_err *err)
 {
     struct nc_aead *aead;
@@ -150,7 +150,7 @@ int nc_stream_unseal(struct nc_stream *stream, const uint8_t *header, uint8_t *p
     return NC_ERR_OK;
 }
 
-/* --- Greetings: they prove the keys, also on a link that does not encrypt --- */
+/* --- Handshake: proves key possession, even on an unencrypted link --- */
 
 int nc_stream_greet(struct nc_stream *stream, uint8_t type, uint8_t *ret_frame)
 {
@@ -180,12 +180,12 @@ int nc_stream_check_greeting(struct nc_stream *stream, const uint8_t *bytes, uin
         return code;
     if (frame.type != type || frame.stream != stream->id || frame.epoch != 0 ||
         frame.sequence != 0 || memcmp(payload, stream->link->options.id, 16) != 0)
-        return nc_err_set(err, NC_ERR_DENIED, 0, "the greeting is not of this stream");
+        return nc_err_set(err, NC_ERR_DENIED, 0, "handshake does not match this stream");
     code = nc_aead_unseal(stream->receiving.aead, 0, bytes,
                           NC_FRAME_HEADER_BYTES + NC_FRAME_HELLO_PAYLOAD_BYTES, NULL, 0, NULL,
                           payload + NC_FRAME_HELLO_PAYLOAD_BYTES, NULL);
     if (code != NC_ERR_OK)
-        return nc_err_set(err, NC_ERR_DENIED, 0, "the greeting does not prove the keys");
+        return nc_err_set(err, NC_ERR_DENIED, 0, "handshake authentication failed");
     stream->receiving.sequence = 1;
     return NC_ERR_OK;
 }

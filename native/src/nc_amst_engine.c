@@ -1,4 +1,4 @@
-/* The engine's threads, and how they tell the caller what happened. */
+/* Engine start-up and shutdown, and event delivery to the caller. */
 #define _GNU_SOURCE
 
 #include <errno.h>
@@ -13,7 +13,7 @@
 #include "nc_amst_internal.h"
 #include "nc_codec.h"
 
-#define EVENTS 64
+#define MAX_EVENTS 64
 uint64_t nc_now_ns(void)
 {
     struct timespec now;
@@ -104,7 +104,7 @@ size_t nc_amst_poll(struct nc_amst *engine, struct nc_amst_event *ret_events, si
                 continue;
             notice->mask &= ~(1u << kind);
             describe(notice, kind, &ret_events[count++]);
-            /* A stream's last word: nobody else points to it any more. */
+            /* This is the stream's final event: nothing else references it. */
             if (kind == NC_AMST_STREAM_LOST || kind == NC_AMST_STREAM_CLOSED) {
                 notice->mask = 0;
                 engine->first_notice = notice->next;
@@ -150,7 +150,7 @@ void nc_amst_limit(struct nc_amst *engine, uint64_t limit_bps)
         nc_thread_wake(&engine->threads[i]);
 }
 
-/* --- Life --- */
+/* --- Lifecycle --- */
 
 static int start_thread(struct nc_amst *engine, struct nc_thread *thread, struct nc_err *err)
 {
@@ -164,10 +164,10 @@ static int start_thread(struct nc_amst *engine, struct nc_thread *thread, struct
     thread->wake_fd = eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK);
     if (thread->epoll_fd < 0 || thread->wake_fd < 0 ||
         epoll_ctl(thread->epoll_fd, EPOLL_CTL_ADD, thread->wake_fd, &event) != 0)
-        return nc_err_set(err, NC_ERR_SYSTEM, errno, "no descriptors for the engine's threads");
+        return nc_err_set(err, NC_ERR_SYSTEM, errno, "cannot set up epoll for an engine thread");
     failure = pthread_create(&thread->thread, NULL, nc_thread_run, thread);
     if (failure != 0)
-        return nc_err_set(err, NC_ERR_SYSTEM, failure, "no thread for the engine");
+        return nc_err_set(err, NC_ERR_SYSTEM, failure, "cannot start an engine thread");
     thread->started = true;
     (void)pthread_setname_np(thread->thread, "nc-amst");
     return NC_ERR_OK;
@@ -180,7 +180,7 @@ static int start_writer(struct nc_amst *engine, struct nc_writer *writer, struct
     writer->engine = engine;
     failure = pthread_create(&writer->thread, NULL, nc_writer_run, writer);
     if (failure != 0)
-        return nc_err_set(err, NC_ERR_SYSTEM, failure, "no thread to write with");
+        return nc_err_set(err, NC_ERR_SYSTEM, failure, "cannot start a writer thread");
     writer->started = true;
     (void)pthread_setname_np(writer->thread, "nc-amst-write");
     return NC_ERR_OK;
@@ -195,13 +195,13 @@ int nc_amst_open(const struct nc_amst_options *options, struct nc_amst **ret_eng
     *ret_engine = NULL;
     if (options->threads < 1 ||
         options->threads > sizeof engine->threads / sizeof engine->threads[0])
-        return nc_err_set(err, NC_ERR_INVALID, 0, "%u threads", options->threads);
+        return nc_err_set(err, NC_ERR_INVALID, 0, "invalid thread count %u", options->threads);
     code = nc_crypto_load(NULL, err);
     if (code != NC_ERR_OK)
         return code;
     engine = calloc(1, sizeof *engine);
     if (engine == NULL)
-        return nc_err_set(err, NC_ERR_MEMORY, ENOMEM, "no memory for an engine");
+        return nc_err_set(err, NC_ERR_MEMORY, ENOMEM, "cannot allocate the engine");
     (void)pthread_mutex_init(&engine->lock, NULL);
     (void)pthread_cond_init(&engine->arrived, NULL);
     for (size_t i = 0; i < sizeof engine->threads / sizeof engine->threads[0]; i++)
@@ -211,7 +211,7 @@ int nc_amst_open(const struct nc_amst_options *options, struct nc_amst **ret_eng
     engine->encode_at_ns = nc_now_ns();
     engine->event_fd = eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK);
     if (engine->event_fd < 0) {
-        code = nc_err_set(err, NC_ERR_SYSTEM, errno, "no descriptor for the engine's events");
+        code = nc_err_set(err, NC_ERR_SYSTEM, errno, "cannot create the engine's eventfd");
         goto fail;
     }
     for (uint32_t i = 0; i < options->threads; i++) {
@@ -248,13 +248,13 @@ void nc_amst_close(struct nc_amst *engine)
         if (engine->writers[i].started)
             (void)pthread_join(engine->writers[i].thread, NULL);
     }
-    /* Nothing runs any more. Streams that ended are taken with their notices, links and objects one
-     * by one. */
+    /* All threads have stopped. Draining the events frees closed streams; links and objects
+     * follow. */
     nc_arrival_clear(engine);
     if (engine->event_fd >= 0) {
-        struct nc_amst_event events[EVENTS];
+        struct nc_amst_event events[MAX_EVENTS];
 
-        while (nc_amst_poll(engine, events, EVENTS) > 0)
+        while (nc_amst_poll(engine, events, MAX_EVENTS) > 0)
             ;
     }
     while (engine->links != NULL) {

@@ -1,4 +1,4 @@
-/* What is in flight on a stream: acknowledged, or put back when the stream dies. */
+/* Tracks unacknowledged frames (flights), and requeues them when a stream fails. */
 #include <stdlib.h>
 
 #include "nc_amst_internal.h"
@@ -58,13 +58,13 @@ static void put_back(struct nc_amst_object *object, const struct nc_flight *flig
     }
 }
 
-/* The chunk is to be sent whole. */
+/* Requeue a chunk to be sent whole after the receiver rejected its delta. */
 static void refuse_base(const struct nc_flight *flight)
 {
     struct nc_amst_object *object = flight->object;
 
     if (!flight->delta) {
-        /* Nobody may have a chunk sent again for ever. */
+        /* Otherwise a peer could request the same chunk forever. */
         nc_object_finish(object, NC_ERR_PROTOCOL, 0);
     } else {
         object->coded.refused_bases++;
@@ -73,7 +73,7 @@ static void refuse_base(const struct nc_flight *flight)
     }
 }
 
-/* The other side has what the flight carried. */
+/* Account for a flight that the peer has acknowledged. */
 static void arrived(struct nc_stream *stream, struct nc_flight *flight, uint64_t now_ns)
 {
     struct nc_amst_link *link = stream->link;
@@ -129,7 +129,7 @@ void nc_link_acknowledge(struct nc_stream *stream, const struct nc_frame_ack *ac
         }
         return;
     }
-    /* What belonged to an object that was aborted meanwhile is not there any more. */
+    /* The flight is gone if its object was aborted. */
     flight = find_flight(stream, ack);
     if (flight == NULL)
         return;
@@ -137,7 +137,7 @@ void nc_link_acknowledge(struct nc_stream *stream, const struct nc_frame_ack *ac
         refuse_base(flight);
     else
         arrived(stream, flight, now_ns);
-    /* Most streams may not take the next segment: they are woken for room in the window alone. */
+    /* Most streams cannot take the next segment: wake them only if the window was full. */
     if (flight->frame == NC_FRAME_SEGMENT &&
         link->in_flight + link->options.max_chunk <= link->options.send_window)
         nc_pipe_wake(flight->object);

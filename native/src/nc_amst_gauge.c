@@ -1,4 +1,4 @@
-/* What the chooser of codecs is told of a link: its rate, and how busy its threads are. */
+/* Measures a link's rate and thread load for the codec chooser. */
 #include <linux/tcp.h>
 #include <netinet/in.h>
 #include <string.h>
@@ -6,15 +6,15 @@
 
 #include "nc_amst_internal.h"
 
-/* A window of the chooser has this many chunks, unless it is this long. */
-#define WINDOW_LONG_NS UINT64_C(1000000000)
+/* A measurement window needs WINDOW_CHUNKS chunks, unless it has lasted MAX_WINDOW_NS. */
+#define MAX_WINDOW_NS UINT64_C(1000000000)
 #define WINDOW_CHUNKS 4
-/* For so many of them the kernel is asked about a link that is not known. */
-#define GLIMPSE_WINDOWS 4
-/* Share of the streams' time that they may have waited for the source or the receiver's window. */
+/* For this many windows, an unknown link rate is estimated from TCP_INFO. */
+#define ESTIMATE_WINDOWS 4
+/* Share of stream time spent waiting for the source or receiver that marks a window as held. */
 #define HELD_SHARE 0.2
 
-/* Bit per thread that has one of the link's streams. */
+/* Return a bitmask of the threads that serve the link's streams. */
 static uint32_t threads_of(const struct nc_amst_link *link)
 {
     uint32_t threads = 0;
@@ -25,7 +25,7 @@ static uint32_t threads_of(const struct nc_amst_link *link)
     return threads;
 }
 
-/* What encodes for the link. */
+/* Return the number of cores available to encode for the link. */
 static double cores_of(const struct nc_amst_link *link, uint32_t threads)
 {
     double cores = __builtin_popcount(threads);
@@ -43,7 +43,7 @@ static bool tcp_info_of(const struct nc_stream *stream, struct tcp_info *ret_inf
            getsockopt(stream->fd, IPPROTO_TCP, TCP_INFO, ret_info, &size) == 0;
 }
 
-/* Only while bytes wait for the link: without a queue, the time is that of the round trips. */
+/* Estimate the link rate from TCP_INFO. Needs queued data, or it would measure round trips. */
 static void glimpse(struct nc_amst_link *link)
 {
     uint64_t wire = 0;
@@ -70,12 +70,12 @@ void nc_encode_foresee(struct nc_amst_link *link)
 
     if (chooser->windows == 0)
         chooser->cores = cores_of(link, threads_of(link));
-    if (!chooser->link_known && chooser->windows < GLIMPSE_WINDOWS)
+    if (!chooser->link_known && chooser->windows < ESTIMATE_WINDOWS)
         glimpse(link);
 }
 
-/* The fastest that the kernel saw one of the streams deliver: also of one whose queue ran dry,
- * since it measures while there is something on the way. Bytes a nanosecond. */
+/* Return the streams' highest kernel delivery rate, in bytes per nanosecond. It is valid even after
+ * a queue drains, because the kernel measures only while data is in flight. */
 static double burst_of(const struct nc_amst_link *link)
 {
     uint64_t most = 0;
@@ -92,11 +92,11 @@ static double burst_of(const struct nc_amst_link *link)
         if (info.tcpi_delivery_rate > most)
             most = info.tcpi_delivery_rate;
     }
-    /* Where a chunk of each encoder waits in the sockets, the link has no room to spare,
-     * whatever a token bucket let through at once. */
+    /* If every encoder has a chunk queued, the link is saturated, whatever burst a token bucket
+     * allowed. */
     if (waiting > 1 && waiting >= link->chooser.cores)
         return 0;
-    /* Faster than what is allowed it will not get. */
+    /* Cap at the rate limits. */
     if (link->bucket.rate != 0 && most > link->bucket.rate)
         most = link->bucket.rate;
     if (link->engine->bucket.rate != 0 && most > link->engine->bucket.rate)
@@ -146,7 +146,7 @@ void nc_encode_acknowledged(struct nc_amst_link *link, const struct nc_flight *f
     window->wire += flight->wire;
     window->content += flight->bytes;
     window->chunks++;
-    if (now_ns - window->from_ns >= WINDOW_LONG_NS ||
+    if (now_ns - window->from_ns >= MAX_WINDOW_NS ||
         (now_ns - window->from_ns >= nc_hde_window_ns(&link->chooser) &&
          window->chunks >= WINDOW_CHUNKS))
         close_window(link, now_ns);
