@@ -1,16 +1,14 @@
-/* What the files of the AMST engine share.
+/* Internal declarations of the AMST engine.
  *
- * Locks: a link's lock guards everything of the link, its objects and the lists of its streams; the
- * engine's guards notices, its rate and what waits to be written; a thread's guards what others
- * hand to it. Taken in this order, never the other way. Reading, sealing, sending, receiving and
- * opening happen outside of all of them, in the thread that owns the stream; writing to a disk in
- * threads that own none.
+ * Locks, in acquisition order: the link lock guards the link, its objects and its stream lists; the
+ * engine lock guards notices, the rate limit and the write queue; a thread's lock guards what other
+ * threads hand to it. Reading, sealing, sending, receiving and unsealing run unlocked in the
+ * stream's thread. Disk writes run in writer threads, which own no stream.
  *
- * Lifetimes: whoever may still touch an object is one of its users. A flight is one from its launch
- * until it is off its stream's list, an arrival until it is answered, a frame that goes out from
- * the object's memory until the last byte is with the kernel. The last user to go ends an aborted
- * object, and its owner may free it at that moment: nobody touches an object after giving up a use
- * of it. */
+ * Lifetimes: `users` counts the references to an object. A flight holds one while on its stream's
+ * list, an arrival until it is acknowledged, and a zero-copy frame until the kernel has its last
+ * byte. Releasing the last one ends an aborted object, and the owner may free it at once: never
+ * touch an object after releasing it. */
 #ifndef NC_AMST_INTERNAL_H
 #define NC_AMST_INTERNAL_H
 
@@ -33,13 +31,12 @@ struct nc_thread;
 struct nc_stream;
 struct nc_rdma_channel;
 
-/* --- What is in flight
- * ---------------------------------------------------------------------------- */
+/* --- Flights: frames sent but not yet acknowledged --- */
 
 enum nc_work_kind {
     NC_WORK_NONE,
-    NC_WORK_CHUNK,   /* to be read, and sent as DATA or, with what follows, as ZERO */
-    NC_WORK_SEGMENT, /* one that was read before, or (segment NULL) what the pipe has now */
+    NC_WORK_CHUNK,   /* sent as DATA, or merged with the following chunks as ZERO */
+    NC_WORK_SEGMENT, /* a resend, or (segment NULL) new data from the pipe */
     NC_WORK_END,
     NC_WORK_BYE,
 };
@@ -47,17 +44,17 @@ enum nc_work_kind {
 struct nc_flight {
     struct nc_flight *next;
     struct nc_flight *previous;
-    struct nc_amst_object *object; /* it is its user */
+    struct nc_amst_object *object; /* holds a reference */
     uint8_t frame;                 /* enum nc_frame_type */
-    bool hedged;                   /* a copy is on its way on another stream */
-    bool building; /* its thread makes a frame of it outside of the lock, and nobody else ends it */
-    bool delta;    /* sent as the difference to a base */
+    bool hedged;                   /* duplicated on another stream */
+    bool building; /* being built outside the lock; only its own thread may end it */
+    bool delta;    /* sent as a delta against a base */
     uint64_t offset;
     uint64_t bytes;   /* of content */
     uint64_t credit;  /* of the receiver's window */
-    uint64_t wire;    /* payload as it was sent; 0: not yet */
+    uint64_t wire;    /* payload bytes as sent; 0 until built */
     uint64_t charged; /* to the rate limits */
-    uint64_t first;   /* chunk */
+    uint64_t first;   /* chunk index */
     uint64_t count;
     uint64_t sent_ns;
     struct nc_segment *segment;
@@ -69,31 +66,30 @@ struct nc_work {
     struct nc_flight *flight; /* already on the stream's list */
 };
 
-/* --- Streams
- * -------------------------------------------------------------------------------------- */
+/* --- Streams --- */
 
 #define NC_ACKS_FRAME (NC_FRAME_MAX_CONTROL / NC_FRAME_ACK_BYTES - 1)
 #define NC_ACKS_HELD 1024
 
-/* A frame on its way out: header, content and tail, wherever they lie. */
+/* An outgoing frame: header, content and trailer, possibly in separate buffers. */
 struct nc_outgoing {
     bool active;
     struct iovec part[3];
     int parts;
     uint8_t *slab;
-    struct nc_amst_object *lender; /* the content lies in its memory; we are its user */
+    struct nc_amst_object *lender; /* referenced while its memory is being sent */
     uint8_t small[NC_FRAME_HEADER_BYTES + NC_FRAME_MAX_CONTROL + NC_CRYPTO_TAG_BYTES];
 };
 
-/* A frame for an object, from the socket until it is answered. What waits for a disk is kept as it
- * came, so that the window bounds it: content may be many times larger. */
+/* A received frame, until it is acknowledged. It stays encoded while it waits for the disk, so that
+ * the window bounds memory use: the content may be many times larger. */
 struct nc_arrival {
     struct nc_arrival *next;
-    struct nc_amst_object *object; /* it is its user */
-    uint32_t stream;               /* which has to answer, and may be gone by then */
+    struct nc_amst_object *object; /* holds a reference */
+    uint32_t stream;               /* ID of the stream to acknowledge on; it may have closed */
     struct nc_frame frame;
-    uint32_t held; /* of the window */
-    unsigned room; /* which size of spare ones it is */
+    uint32_t held; /* bytes of the receive window */
+    unsigned size_class;
     uint8_t payload[];
 };
 #define NC_ARRIVAL_ROOMS 11
@@ -102,7 +98,7 @@ struct nc_incoming {
     uint8_t header[NC_FRAME_HEADER_BYTES];
     size_t header_have;
     struct nc_frame frame;
-    struct nc_arrival *arrival; /* NULL: the small one serves */
+    struct nc_arrival *arrival; /* NULL: the payload is in `small` */
     size_t want;                /* payload and tag */
     size_t have;
     uint8_t small[NC_FRAME_MAX_CONTROL + NC_CRYPTO_TAG_BYTES];
@@ -130,50 +126,50 @@ struct nc_stream {
     int state;
     int fd; /* the socket, or the channel's completion descriptor */
     struct nc_rdma_channel *channel;
-    uint32_t slot; /* of the channel, while out.slab is it */
+    uint32_t slot; /* the RDMA slot that out.slab points to */
 
-    /* The thread's own. */
+    /* Private to the stream's thread. */
     bool ready; /* in the thread's queue */
     bool readable;
-    bool full;        /* nothing more may be read: nc_stream_full */
+    bool full;        /* reading is paused: see nc_stream_full */
     bool blocked;     /* wait for the socket, or a slot, before sending */
-    uint32_t watched; /* what epoll is asked for */
+    uint32_t watched; /* current epoll event mask */
     bool said_bye;
     bool heard_bye;
     bool broken;
-    uint64_t deadline_ns; /* of the greeting; 0: none */
-    uint64_t look_ns;     /* whether the other side answers; 0: nothing was sent since */
-    uint64_t silent_ns;   /* since when it does not; 0: it does */
-    uint64_t wake_ns;     /* look for work again then; 0: never */
+    uint64_t deadline_ns; /* of the handshake; 0: none */
+    uint64_t look_ns;     /* next liveness check; 0: nothing sent since the last */
+    uint64_t silent_ns;   /* when the peer stopped responding; 0: responsive */
+    uint64_t wake_ns;     /* when to poll for work again; 0: never */
     struct nc_outgoing out;
     struct nc_incoming in;
     struct nc_direction sending;
     struct nc_direction receiving;
-    uint64_t spent_ns; /* sealing and sending, since the chooser was told last */
+    uint64_t spent_ns; /* sealing and sending, since the last report to the chooser */
     uint64_t spent_wire;
 
     /* Under the link's lock. */
     bool kicked; /* in the thread's list of kicked ones (thread's lock) */
     bool idle;   /* in the link's idle list */
     _Atomic bool retiring;
-    _Atomic int killed; /* why its thread is to end it: an nc_err_code */
+    _Atomic int killed; /* nc_err_code with which its thread must close it */
     int lost_code;
     int lost_errno;
-    char lost_why[NC_AMST_WHY_BYTES]; /* the first reason that was put in words */
+    char lost_why[NC_AMST_WHY_BYTES]; /* the first reason recorded */
     struct nc_flight *first_flight;   /* oldest first */
     struct nc_flight *last_flight;
     struct nc_frame_ack acks[NC_ACKS_HELD];
     size_t ack_count;
-    size_t unanswered; /* its arrivals */
+    size_t unanswered; /* arrivals not yet acknowledged */
     uint64_t in_flight_bytes;
     uint64_t sent_bytes;
     uint64_t received_bytes;
     uint64_t idle_since_ns;
     int idle_why;         /* enum nc_idle */
-    uint64_t share_bps;   /* what the kernel paces it at; 0: it does not */
-    uint64_t paced_bytes; /* of wire_sent_bytes, what the link's pace was charged for */
+    uint64_t share_bps;   /* kernel pacing rate in bytes/s; 0: unpaced */
+    uint64_t paced_bytes; /* part of wire_sent_bytes already charged to the pacing bucket */
 
-    _Atomic uint32_t lowat; /* it asks for a piece when less than this is unsent */
+    _Atomic uint32_t lowat; /* request more work when fewer bytes are unsent */
 
     _Atomic uint64_t wire_sent_bytes;
     _Atomic uint64_t wire_received_bytes;
@@ -181,18 +177,17 @@ struct nc_stream {
 
 enum nc_idle { NC_IDLE_EMPTY, NC_IDLE_LIMITED, NC_IDLE_WINDOW };
 
-/* How far a greeting may come behind the highest id: several times the streams that a link may
- * have. */
+/* Replay window for stream IDs: several times the maximum streams per link. */
 #define NC_STREAM_IDS 1024
 
-/* What was acknowledged since the chooser was told last. */
+/* Data acknowledged since the last report to the codec chooser. */
 struct nc_link_window {
     uint64_t from_ns;
     uint64_t wire;
     uint64_t content;
     unsigned chunks;
-    uint64_t held_ns;     /* of the link's figures, then */
-    uint64_t idle_ns[16]; /* of the engine's threads, then */
+    uint64_t held_ns;     /* the link's total at from_ns */
+    uint64_t idle_ns[16]; /* each thread's total at from_ns */
 };
 
 struct nc_amst_link {
@@ -204,24 +199,24 @@ struct nc_amst_link {
     uint32_t seed;
     struct nc_stream *streams;
     unsigned stream_count;
-    uint32_t last_stream;             /* acceptor: the highest id that proved itself */
-    uint64_t ids[NC_STREAM_IDS / 64]; /* acceptor: which of the last NC_STREAM_IDS did */
-    struct nc_amst_object *outgoing;  /* by class, then by turn */
+    uint32_t last_stream;             /* acceptor: the highest authenticated stream ID */
+    uint64_t ids[NC_STREAM_IDS / 64]; /* acceptor: bitmap of recently used IDs */
+    struct nc_amst_object *outgoing;  /* by class, then round-robin */
     struct nc_amst_object *incoming;
     struct nc_stream *idle_first;
     struct nc_stream *idle_last;
     struct nc_bucket bucket;
-    uint64_t pace_bps; /* 0: none */
+    uint64_t pace_bps; /* bytes/s; 0: unpaced */
     struct nc_bucket pace;
-    uint32_t senders; /* streams that are given content; 0: all */
+    uint32_t senders; /* maximum streams that carry content; 0: all */
     uint32_t weights[NC_AMST_CLASSES];
     double served[NC_AMST_CLASSES]; /* bytes by weight: a class's virtual time */
     double virtual_now;
-    uint32_t backlogged; /* bit per class that had something to send when last asked */
-    uint64_t borrowed;   /* what control sent since a rate holds the rest */
+    uint32_t backlogged; /* bit per class that had data at the last poll */
+    uint64_t borrowed;   /* control bytes sent while rate-limited */
     uint64_t in_flight;
     uint64_t held; /* payload of the arrivals */
-    double ack_ns; /* how long a chunk takes to be acknowledged, smoothed */
+    double ack_ns; /* smoothed chunk acknowledgement latency */
     struct nc_hde_chooser chooser;
     struct nc_link_window window;
     bool aborted;
@@ -229,14 +224,14 @@ struct nc_amst_link {
     struct nc_amst_link_info info;
 };
 
-/* What a thread encodes and decodes with. */
+/* Per-thread codec state and scratch buffers. */
 enum nc_work_area { NC_WORK_CONTENT, NC_WORK_BASE, NC_WORK_DELTA, NC_WORK_CODED, NC_WORKS };
 struct nc_desk {
     struct nc_codec *codec;
-    uint8_t *work[NC_WORKS]; /* each when it was first needed */
+    uint8_t *work[NC_WORKS]; /* allocated on first use */
 };
 
-/* Writes what arrived for a disk. Disks may take their time, or hang: streams must not. */
+/* A disk writer thread, so that a slow or hung disk does not block streams. */
 struct nc_writer {
     struct nc_amst *engine;
     pthread_t thread;
@@ -256,16 +251,16 @@ struct nc_thread {
     struct nc_stream *kicked;       /* under lock */
     struct nc_amst_object *closing; /* under lock: aborted pipes */
     _Atomic unsigned streams;       /* for placing new ones */
-    /* The thread's own. */
+    /* Private to the thread. */
     struct nc_stream *all;
     struct nc_stream *ready_first;
     struct nc_stream *ready_last;
     uint64_t next_timer_ns;
-    bool restless; /* it kicked a stream of its own */
+    bool restless; /* it kicked one of its own streams, so must not sleep */
     uint8_t *spare[8];
     unsigned spares;
     struct nc_desk desk;
-    _Atomic uint64_t idle_ns; /* that it waited for anything to do */
+    _Atomic uint64_t idle_ns; /* total time waiting in epoll */
 };
 
 struct nc_amst {
@@ -275,7 +270,7 @@ struct nc_amst {
     int event_fd;
     struct nc_bucket bucket;
     struct nc_amst_link *links;
-    struct nc_arrival *first_arrival; /* to be written */
+    struct nc_arrival *first_arrival; /* the write queue */
     struct nc_arrival *last_arrival;
     pthread_cond_t arrived;
     struct nc_arrival *spares[NC_ARRIVAL_ROOMS];
@@ -283,8 +278,8 @@ struct nc_amst {
     _Atomic bool closing;
     _Atomic unsigned next_thread;
     uint32_t thread_count;
-    uint32_t encode_cpu; /* hundredths of a core; 0: no bound */
-    double encode_ns;    /* CPU time that may be used at once; under lock */
+    uint32_t encode_cpu; /* percent of a core; 0: unlimited */
+    double encode_ns;    /* remaining CPU budget; under lock */
     uint64_t encode_at_ns;
     struct nc_thread threads[16];
     struct nc_writer writers[16]; /* as many as threads */
@@ -293,9 +288,9 @@ struct nc_amst {
 uint64_t nc_now_ns(void);
 uint64_t nc_cpu_ns(void); /* of this thread */
 
-/* threads */
+/* --- Threads --- */
 void *nc_thread_run(void *thread);
-/* Room for a header, a chunk, its checksum and a tag, in whole pages. */
+/* Fits a header, a chunk, its checksum and a tag, rounded up to whole pages. */
 #define NC_SLAB_BYTES                                                                              \
     ((NC_FRAME_HEADER_BYTES + NC_FRAME_MAX_CHUNK + NC_FRAME_CHECKSUM_BYTES + NC_CRYPTO_TAG_BYTES + \
       4095u) &                                                                                     \
@@ -305,91 +300,88 @@ void nc_slab_give(struct nc_thread *thread, uint8_t *slab);
 uint8_t *nc_desk_work(struct nc_desk *desk, enum nc_work_area area); /* NULL: no memory */
 struct nc_codec *nc_desk_codec(struct nc_desk *desk);                /* likewise */
 void nc_desk_clear(struct nc_desk *desk);
-struct nc_thread *nc_thread_choose(struct nc_amst *engine); /* the one with the least to do */
+struct nc_thread *nc_thread_choose(struct nc_amst *engine); /* with the fewest streams */
 void nc_thread_wake(struct nc_thread *thread);
 void nc_thread_ready(struct nc_stream *stream); /* own thread only */
 void nc_thread_timer(struct nc_thread *thread, uint64_t at_ns);
 
-/* link; with its lock held */
-/* Lets the stream's thread look at it. */
+/* --- Links; call with the link lock held --- */
+/* Schedule the stream on its thread. */
 void nc_link_kick(struct nc_stream *stream);
-/* Lets it end the stream. `why` is empty where the code says all there is. */
+/* Make the stream's thread close it. `why` may be empty if the code suffices. */
 void nc_link_kill(struct nc_stream *stream, int code, const char *why);
-struct nc_stream *nc_link_stream(struct nc_amst_link *link, uint32_t id); /* NULL: gone */
+struct nc_stream *nc_link_stream(struct nc_amst_link *link, uint32_t id); /* NULL: not found */
 void nc_link_wake(struct nc_amst_link *link, unsigned count);
 void nc_link_idle(struct nc_stream *stream, enum nc_idle why, uint64_t now_ns);
 void nc_link_not_idle(struct nc_stream *stream, uint64_t now_ns);
 void nc_flight_charge(struct nc_stream *stream, struct nc_flight *flight);
-/* It became `wire` bytes: the rest of what was charged for it is given back. What is charged when a
- * piece is picked is what pieces of its object became lately: with all of its bytes a rate limit
- * would keep other threads from encoding meanwhile. */
+/* Correct the flight's charges to its actual `wire` size. The initial charge is estimated from
+ * recent savings: charging the full size would stall other encoders under a rate limit. */
 void nc_flight_shrink(struct nc_stream *stream, struct nc_flight *flight, uint64_t wire);
-/* Likewise, of a chunk whose content was encoded. */
+/* Record an encoded chunk's size, update the savings estimate and correct the charges. */
 void nc_flight_built_as(struct nc_stream *stream, struct nc_flight *flight, uint64_t wire);
-/* Takes it off the stream's list and frees it, and its segment if it still has one. The object may
- * be gone with it. */
+/* Unlink and free a flight and its segment. This may release the object's last reference. */
 void nc_flight_end(struct nc_stream *stream, struct nc_flight *flight);
-/* Puts back what a stream carried. */
+/* Requeue all of a stream's flights for retransmission. */
 void nc_flight_requeue(struct nc_stream *stream);
 void nc_link_acknowledge(struct nc_stream *stream, const struct nc_frame_ack *ack, uint64_t now_ns);
 
-/* Whether the stream is one of those that are given content. */
+/* Return whether the stream is among those selected to carry content. */
 bool nc_pace_sends(const struct nc_stream *stream);
-/* Streams came or went: each gets its share of the pace. */
+/* Divide the pacing rate among the link's current streams. */
 void nc_pace_share(struct nc_amst_link *link);
-/* What the stream sent since the last time is taken from the link's pace. */
+/* Charge the bytes sent since the last call to the link's pacing bucket. */
 void nc_pace_charge(struct nc_stream *stream);
 void nc_pace_begin(struct nc_amst_link *link);
 
-/* Without it: the stream ended; what it carried goes back. It must not be touched afterwards. */
+/* Remove a closed stream and requeue its flights. Call unlocked; invalidates the stream. */
 void nc_link_stream_gone(struct nc_stream *stream);
-/* Frees what is left when no thread runs any more. */
+/* Free the link's remaining objects after all threads have stopped. */
 void nc_link_drop_objects(struct nc_amst_link *link);
 
-/* schedule; with the link's lock held. Fills work and puts its flight on the stream's list; else
- * says why there is none, and when to look again (0: when woken). */
+/* Pick the stream's next work item and add its flight; link lock held. If there is none, returns
+ * the reason and sets when to retry (0: when woken). */
 enum nc_idle nc_schedule(struct nc_stream *stream, uint64_t now_ns, struct nc_work *ret_work,
                          uint64_t *ret_wake_ns);
 
-/* stream; own thread only */
+/* --- Streams; own thread only --- */
 void nc_stream_start(struct nc_stream *stream);
 void nc_stream_break(struct nc_stream *stream, int code, int os_errno);
 void nc_stream_transmit(struct nc_stream *stream);
-/* Whether nothing more may be read for now, which it also notes in stream->full: so many answers
- * are owed, or so much waits to be written, that a peer could make us keep ever more. None of it
- * may be dropped. Whoever makes room kicks the stream. */
+/* Return whether reading must pause, and store that in stream->full. Bounds the pending acks and
+ * writes, which cannot be dropped. The thread that frees space kicks the stream. */
 bool nc_stream_full(struct nc_stream *stream);
 void nc_stream_receive(struct nc_stream *stream);
 void nc_stream_free(struct nc_stream *stream);
-/* Takes the frame in stream->in.frame with its payload, which it may overwrite. */
+/* Handle the frame in stream->in.frame. May overwrite the payload. */
 int nc_stream_take(struct nc_stream *stream, const uint8_t *header, uint8_t *payload);
 int nc_stream_expect(struct nc_stream *stream);
 bool nc_stream_next_frame(struct nc_stream *stream);
-/* Where a frame is put together: a slab, or a slot of the channel. NULL: there is none. */
+/* Return the buffer for the next frame (a slab or an RDMA slot), or NULL. */
 uint8_t *nc_stream_area(struct nc_stream *stream);
 void nc_stream_area_back(struct nc_stream *stream);
 int nc_stream_greet(struct nc_stream *stream, uint8_t type, uint8_t *ret_frame);
 int nc_stream_check_greeting(struct nc_stream *stream, const uint8_t *bytes, uint8_t type,
                              struct nc_err *err);
 int nc_stream_keys(struct nc_stream *stream, struct nc_err *err);
-/* Whether a frame of this type is encrypted on the link. */
+/* Return whether frames of this type are encrypted on the link. */
 bool nc_stream_encrypts(const struct nc_stream *stream, const struct nc_frame *frame);
 
-/* transports; own thread only. Send what stream->out holds: 1 all gone, 0 blocked, -1 broken. */
+/* --- Transports; own thread only. Sending stream->out returns 1 done, 0 blocked, -1 failed --- */
 int nc_tcp_send(struct nc_stream *stream);
 void nc_tcp_receive(struct nc_stream *stream);
 int nc_tcp_prepare(int fd, struct nc_err *err);
-/* A stream asks for a piece when less than this is unsent: late enough that a slow one does not
- * hoard work, early enough that the kernel never runs dry before a thread comes round. */
+/* A stream requests work when fewer bytes are unsent: late enough that a slow stream does not hoard
+ * work, early enough that the socket does not drain. */
 #define NC_TCP_LOWAT_BYTES (256u * 1024)
-/* Lets the kernel send at most `rate` bytes a second (0: as it likes), `lowat` of them unsent. */
+/* Set the kernel pacing rate in bytes/s (0: unlimited) and the unsent low-water mark. */
 void nc_tcp_pace(int fd, uint64_t rate, uint32_t lowat);
 bool nc_tcp_roomy(const struct nc_stream *stream);
-/* Ends a stream whose other side does not answer. */
+/* Close the stream if its peer has stopped responding. */
 void nc_tcp_look(struct nc_stream *stream, uint64_t now_ns);
 struct tcp_info;
-/* Whether, at this look at a socket, the other side's kernel was asked something and has been
- * silent for too long. *silent_ns is kept between two looks, and 0 at first. */
+/* Return whether the peer has left data or probes unacknowledged for too long. *silent_ns carries
+ * state between calls and starts at 0. */
 bool nc_tcp_is_dead(const struct tcp_info *info, uint64_t now_ns, uint64_t *silent_ns);
 
 bool nc_amst_rdma_roomy(struct nc_stream *stream);
@@ -411,40 +403,40 @@ static inline void put32(uint8_t *at, uint32_t value)
     memcpy(at, &value, sizeof value);
 }
 
-/* frames out: one piece from `area` on, its payload `content` (which may lie there already) and
- * `tail`. Own thread only. */
+/* Build a frame in `area` from `content` (which may already be in place) and `tail`, and encrypt or
+ * checksum it. Own thread only. */
 int nc_stream_seal(struct nc_stream *stream, struct nc_frame *frame, uint8_t *area,
                    const uint8_t *content, size_t size, const uint8_t *tail, size_t tail_size);
 /* Verifies and decrypts the payload of stream->in.frame in place. */
 int nc_stream_unseal(struct nc_stream *stream, const uint8_t *header, uint8_t *payload);
-/* Before a frame of it is sealed, which then has to be sent. False: the object was aborted, and the
- * flight is gone. Link's lock held. */
+/* Return true, or end the flight and return false if its object was aborted. Call before sealing,
+ * since a sealed frame must be sent. Link lock held. */
 bool nc_flight_wanted(struct nc_stream *stream, struct nc_flight *flight);
-/* After: from now on an abort or an acknowledgement ends it. Link's lock held. */
+/* Mark the flight as built, so that an abort or ack may end it. Link lock held. */
 void nc_flight_built(struct nc_stream *stream, struct nc_flight *flight);
 bool nc_stream_build_chunk(struct nc_stream *stream, struct nc_flight *flight);
 
-/* encoding; own thread only */
+/* --- Encoding; own thread only --- */
 struct nc_coded {
-    const uint8_t *data; /* NULL: as it is */
+    const uint8_t *data; /* NULL: send the content unencoded */
     size_t size;
     uint8_t codec;
     uint8_t flags;
     uint32_t base;
-    bool zero; /* nothing but zeros: no bytes are sent */
+    bool zero; /* all zeros: no content is sent */
 };
-/* Says what the chunk's content becomes on the wire; `data` lies in the thread's work areas. */
+/* Encode a chunk for the wire. The result's `data` points into the thread's scratch buffers. */
 void nc_encode(struct nc_stream *stream, struct nc_flight *flight, const uint8_t *content,
                size_t size, struct nc_coded *ret_coded);
-/* Counts `ns` of CPU time; with the link's lock held. */
+/* Add `ns` of CPU time to the object's total for `stage`. Link lock held. */
 void nc_encode_charge(struct nc_amst_object *object, enum nc_amst_stage stage, uint64_t ns);
-/* Link's lock held: tells the chooser what can be known before its first windows. */
+/* Give the codec chooser initial estimates before its first windows. Link lock held. */
 void nc_encode_foresee(struct nc_amst_link *link);
-/* Link's lock held: `flight` was acknowledged. */
+/* Add an acknowledged flight to the measurement window. Link lock held. */
 void nc_encode_acknowledged(struct nc_amst_link *link, const struct nc_flight *flight,
                             uint64_t now_ns);
 
-/* What a DATA frame carries, when its codec is undone. */
+/* The decompressed payload of a DATA frame. */
 struct nc_decoded {
     const uint8_t *data; /* the content, or the delta stream */
     size_t size;
@@ -452,49 +444,48 @@ struct nc_decoded {
     uint32_t base_checksum;
     uint64_t cpu_ns;
 };
-/* Undoes the codec, which has to be one of `codecs`; checks the content where it is not a delta. */
+/* Decompress a chunk with one of `codecs`, and verify its checksum unless it is a delta. */
 int nc_decode(struct nc_desk *desk, unsigned codecs, const struct nc_frame *frame,
               const uint8_t *payload, struct nc_decoded *ret_decoded, struct nc_err *err);
-/* Applies the delta stream to the object's base, and checks the content, which lies in a work area
- * of the desk afterwards. NC_ERR_NOT_FOUND: it is not that base. Outside of the lock. */
+/* Apply a delta to the object's base in a scratch buffer, and verify the result. Returns
+ * NC_ERR_NOT_FOUND if the base differs. Call unlocked. */
 int nc_decode_delta(struct nc_desk *desk, const struct nc_amst_object *object,
                     const struct nc_frame *frame, struct nc_decoded *decoded, struct nc_err *err);
 
-/* receiving side of objects and pipes */
-/* Takes over the DATA or ZERO frame in stream->in: it is written, by this thread or another one,
- * and then answered. */
+/* --- Receiving --- */
+/* Take the DATA or ZERO frame in stream->in; this thread or a writer writes and acks it. */
 void nc_receive(struct nc_stream *stream, const uint8_t *payload);
-/* Writes the arrival and answers it. Outside of all locks. */
+/* Write an arrival to its target and acknowledge it. Call unlocked. */
 void nc_receive_write(struct nc_arrival *arrival, struct nc_desk *desk);
-/* Refuses what arrived for an aborted object and is not being written. Link's lock held. */
+/* Reject an aborted object's arrivals that are not yet being written. Link lock held. */
 void nc_receive_forget(struct nc_amst_object *object);
 
-/* arrivals */
-/* For a payload of so many bytes; NULL: no memory. */
+/* --- Arrivals --- */
+/* Allocate an arrival for `size` payload bytes; NULL if out of memory. */
 struct nc_arrival *nc_arrival_take(struct nc_amst *engine, size_t size);
 void nc_arrival_give(struct nc_amst *engine, struct nc_arrival *arrival);
-/* For a writer. */
+/* Queue an arrival for a writer thread. */
 void nc_arrival_queue(struct nc_amst *engine, struct nc_arrival *arrival);
-/* A list of the object's that no writer has begun with. */
+/* Remove the object's arrivals from the write queue and return them as a list. */
 struct nc_arrival *nc_arrival_take_back(const struct nc_amst_object *object);
-/* Frees all there are, when no thread runs any more. */
+/* Free all queued and pooled arrivals after all threads have stopped. */
 void nc_arrival_clear(struct nc_amst *engine);
 void *nc_writer_run(void *writer);
-/* The object a frame is for, or NULL after the sender was told that there is none. */
+/* Return the frame's object, or reject the frame and return NULL. */
 struct nc_amst_object *nc_object_of_frame(struct nc_stream *stream, const struct nc_frame *frame);
 int nc_receive_segment(struct nc_stream *stream, const struct nc_frame *frame, const uint8_t *data);
 void nc_ack_queue(struct nc_stream *stream, int kind, const struct nc_frame *frame, uint64_t offset,
                   uint64_t value); /* link's lock held */
 
-/* pipes */
+/* --- Pipes --- */
 void nc_segment_free(struct nc_amst *engine, struct nc_segment *segment); /* takes NULL */
-/* Whether the stream may take what comes next of a pipe. Link's lock held, as for the next. */
+/* Return whether the stream may carry a pipe's next segment. Link lock held. */
 bool nc_pipe_sends(const struct nc_stream *stream);
-/* There is, or may be, something to send. */
+/* Wake an idle stream that may send the pipe's data. Link lock held. */
 void nc_pipe_wake(const struct nc_amst_object *object);
 struct nc_segment *nc_pipe_read(struct nc_amst_object *object, struct nc_stream *stream);
-void nc_pipe_pump(
-    struct nc_amst_object *object); /* receiver; link's lock held, released meanwhile */
+/* Write the received segments that are in order. Link lock held, but released for writes. */
+void nc_pipe_pump(struct nc_amst_object *object);
 void nc_pipe_event(struct nc_amst_object *object);         /* home thread */
 void nc_pipe_acknowledge_again(struct nc_amst_link *link); /* link's lock held */
 void nc_pipe_read_ack(struct nc_amst_object *object);      /* link's lock held */

@@ -1,4 +1,4 @@
-/* Links: the streams they own, what is in flight on them, and who waits for work. */
+/* Links: adding, waking and removing their streams. */
 #define _GNU_SOURCE
 
 #include <errno.h>
@@ -10,8 +10,8 @@
 #include "nc_amst_internal.h"
 #include "nc_rdma.h"
 
-/* A greeting is two small frames; whoever needs longer is not there. */
-#define GREETING_NS UINT64_C(10000000000)
+/* The handshake is only two small frames. */
+#define HANDSHAKE_TIMEOUT_NS UINT64_C(10000000000)
 
 static void wipe_options(struct nc_amst_link *link)
 {
@@ -28,12 +28,12 @@ int nc_amst_link_open(struct nc_amst *engine, const struct nc_amst_link_options 
     *ret_link = NULL;
     if (options->max_chunk < NC_FRAME_MIN_CHUNK || options->max_chunk > NC_FRAME_MAX_CHUNK ||
         options->send_window < options->max_chunk || options->receive_window < options->max_chunk)
-        return nc_err_set(err, NC_ERR_INVALID, 0, "chunk %u, windows %llu and %llu",
+        return nc_err_set(err, NC_ERR_INVALID, 0, "invalid chunk size %u or windows %llu and %llu",
                           options->max_chunk, (unsigned long long)options->send_window,
                           (unsigned long long)options->receive_window);
     link = calloc(1, sizeof *link);
     if (link == NULL)
-        return nc_err_set(err, NC_ERR_MEMORY, ENOMEM, "no memory for a link");
+        return nc_err_set(err, NC_ERR_MEMORY, ENOMEM, "cannot allocate a link");
     link->notice.subject = NC_SUBJECT_LINK;
     link->engine = engine;
     link->options = *options;
@@ -62,7 +62,7 @@ static struct nc_stream *new_stream(struct nc_amst_link *link, int fd, uint32_t 
     struct nc_stream *stream = calloc(1, sizeof *stream);
 
     if (stream == NULL) {
-        (void)nc_err_set(err, NC_ERR_MEMORY, ENOMEM, "no memory for a stream");
+        (void)nc_err_set(err, NC_ERR_MEMORY, ENOMEM, "cannot allocate a stream");
         return NULL;
     }
     stream->notice.subject = NC_SUBJECT_STREAM;
@@ -72,7 +72,7 @@ static struct nc_stream *new_stream(struct nc_amst_link *link, int fd, uint32_t 
     stream->id = id;
     stream->fd = fd;
     stream->state = NC_AMST_STREAM_GREETING;
-    stream->deadline_ns = nc_now_ns() + GREETING_NS;
+    stream->deadline_ns = nc_now_ns() + HANDSHAKE_TIMEOUT_NS;
     atomic_store(&stream->lowat, NC_TCP_LOWAT_BYTES);
     if (nc_stream_keys(stream, err) != NC_ERR_OK) {
         stream->fd = -1; /* the caller closes it */
@@ -82,9 +82,8 @@ static struct nc_stream *new_stream(struct nc_amst_link *link, int fd, uint32_t 
     return stream;
 }
 
-/* Whether a greeting with this id proves anything: one taken from the wire must not do so a second
- * time. Connections that are dialled together greet in any order, so that ids may come late, but
- * not later than what is remembered; an id below that is taken for used. Under the link's lock. */
+/* Return whether a stream ID is unused, to reject replayed handshakes. Concurrent connections
+ * arrive in any order; IDs older than the replay window count as used. Link lock held. */
 static bool id_is_fresh(const struct nc_amst_link *link, uint32_t id)
 {
     if (id > link->last_stream)
@@ -107,7 +106,7 @@ static void use_id(struct nc_amst_link *link, uint32_t id)
     link->ids[id % NC_STREAM_IDS / 64] |= UINT64_C(1) << id % 64;
 }
 
-/* Takes over a stream that is complete. */
+/* Add an initialised stream to its link and assign it to a thread. */
 static int enlist(struct nc_stream *stream, struct nc_err *err)
 {
     struct nc_amst_link *link = stream->link;
@@ -117,19 +116,19 @@ static int enlist(struct nc_stream *stream, struct nc_err *err)
     (void)pthread_mutex_lock(&link->lock);
     if (link->aborted || atomic_load(&link->engine->closing)) {
         (void)pthread_mutex_unlock(&link->lock);
-        return nc_err_set(err, NC_ERR_CLOSED, 0, "the link was ended");
+        return nc_err_set(err, NC_ERR_CLOSED, 0, "link is closed");
     }
     for (const struct nc_stream *other = link->streams; other != NULL;
          other = other->next_in_link) {
         if (other->id == stream->id) {
             (void)pthread_mutex_unlock(&link->lock);
-            return nc_err_set(err, NC_ERR_DENIED, 0, "stream %u is there already", stream->id);
+            return nc_err_set(err, NC_ERR_DENIED, 0, "stream %u already exists", stream->id);
         }
     }
     if (!link->options.initiator) {
         if (!id_is_fresh(link, stream->id)) {
             (void)pthread_mutex_unlock(&link->lock);
-            return nc_err_set(err, NC_ERR_DENIED, 0, "stream %u was used before", stream->id);
+            return nc_err_set(err, NC_ERR_DENIED, 0, "stream ID %u was already used", stream->id);
         }
         use_id(link, stream->id);
     }
@@ -137,7 +136,7 @@ static int enlist(struct nc_stream *stream, struct nc_err *err)
     link->streams = stream;
     link->stream_count++;
     (void)atomic_fetch_add(&thread->streams, 1);
-    /* Before anybody can find it in the link and kick it. */
+    /* Hand it over before another thread can find it in the link and kick it. */
     (void)pthread_mutex_lock(&thread->lock);
     stream->next_in_thread = thread->added;
     thread->added = stream;
@@ -176,14 +175,14 @@ int nc_amst_link_accepted(struct nc_amst_link *link, int fd, const uint8_t *hell
     int code;
 
     if (size != NC_FRAME_HELLO_BYTES) {
-        code = nc_err_set(err, NC_ERR_INVALID, 0, "a greeting of %zu bytes", size);
+        code = nc_err_set(err, NC_ERR_INVALID, 0, "invalid handshake size %zu", size);
         goto refuse;
     }
     code = nc_frame_read(hello, link->seed, link->options.max_chunk, &frame, err);
     if (code != NC_ERR_OK)
         goto refuse;
     if (frame.type != NC_FRAME_HELLO)
-        code = nc_err_set(err, NC_ERR_DENIED, 0, "a greeting was expected");
+        code = nc_err_set(err, NC_ERR_DENIED, 0, "expected a HELLO frame");
     if (code == NC_ERR_OK)
         code = nc_tcp_prepare(fd, err);
     if (code != NC_ERR_OK)
@@ -218,7 +217,7 @@ int nc_amst_link_rdma(struct nc_amst_link *link, struct nc_rdma_channel *channel
     nc_rdma_channel_local(channel, &local);
     if (local.slot_bytes < needed) {
         nc_rdma_channel_close(channel);
-        return nc_err_set(err, NC_ERR_INVALID, 0, "slots of %u bytes for frames of up to %u",
+        return nc_err_set(err, NC_ERR_INVALID, 0, "RDMA slots of %u bytes are too small for frames of up to %u",
                           local.slot_bytes, needed);
     }
     stream = new_stream(link, nc_rdma_channel_fd(channel), stream_id, err);
@@ -227,7 +226,7 @@ int nc_amst_link_rdma(struct nc_amst_link *link, struct nc_rdma_channel *channel
         return NC_ERR_MEMORY;
     }
     stream->channel = channel;
-    stream->readable = true; /* what came before the descriptor was watched */
+    stream->readable = true; /* messages may predate the epoll registration */
     code = enlist(stream, err);
     if (code != NC_ERR_OK)
         nc_stream_free(stream);
@@ -252,13 +251,13 @@ int nc_amst_link_retire(struct nc_amst_link *link, uint32_t stream_id, struct nc
     if (stream != NULL) {
         atomic_store(&stream->retiring, true);
         nc_link_kick(stream);
-        /* Its part goes to the others, one of which may send now and did not before. */
+        /* Redistribute its share; a stream that was on standby may now send. */
         nc_pace_share(link);
         nc_link_wake(link, link->senders != 0 ? link->stream_count : 0);
     }
     (void)pthread_mutex_unlock(&link->lock);
     if (stream == NULL)
-        return nc_err_set(err, NC_ERR_NOT_FOUND, 0, "there is no stream %u", stream_id);
+        return nc_err_set(err, NC_ERR_NOT_FOUND, 0, "stream %u not found", stream_id);
     return NC_ERR_OK;
 }
 
@@ -275,7 +274,7 @@ void nc_link_kick(struct nc_stream *stream)
         thread->kicked = stream;
     }
     (void)pthread_mutex_unlock(&thread->lock);
-    /* The thread itself collects before it sleeps. */
+    /* The stream's own thread needs no wake-up: it checks before it sleeps. */
     if (wake && !pthread_equal(pthread_self(), thread->thread))
         nc_thread_wake(thread);
     else if (wake)
@@ -292,7 +291,7 @@ void nc_link_kill(struct nc_stream *stream, int code, const char *why)
 
 void nc_link_wake(struct nc_amst_link *link, unsigned count)
 {
-    /* Whoever is woken must not be one that is given nothing. */
+    /* With a sender limit, wake all: the first idle stream may not be a sender. */
     if (count > 0 && link->senders != 0)
         count = link->stream_count;
     while (count-- > 0 && link->idle_first != NULL) {
@@ -323,22 +322,22 @@ void nc_link_idle(struct nc_stream *stream, enum nc_idle why, uint64_t now_ns)
 void nc_link_not_idle(struct nc_stream *stream, uint64_t now_ns)
 {
     struct nc_amst_link *link = stream->link;
-    uint64_t passed;
+    uint64_t elapsed_ns;
 
     if (!stream->idle)
         return;
     if (now_ns == 0)
         now_ns = nc_now_ns();
-    passed = now_ns > stream->idle_since_ns ? now_ns - stream->idle_since_ns : 0;
+    elapsed_ns = now_ns > stream->idle_since_ns ? now_ns - stream->idle_since_ns : 0;
     switch ((enum nc_idle)stream->idle_why) {
     case NC_IDLE_EMPTY:
-        link->info.starved_ns += passed;
+        link->info.starved_ns += elapsed_ns;
         break;
     case NC_IDLE_LIMITED:
-        link->info.limited_ns += passed;
+        link->info.limited_ns += elapsed_ns;
         break;
     case NC_IDLE_WINDOW:
-        link->info.window_ns += passed;
+        link->info.window_ns += elapsed_ns;
         break;
     }
     stream->idle = false;
@@ -389,7 +388,7 @@ void nc_link_stream_gone(struct nc_stream *stream)
     nc_pace_share(link);
     nc_link_wake(link, link->stream_count);
     if (stream->channel != NULL) {
-        /* Memory is unlocked, which takes its time; the others go on meanwhile. */
+        /* Unpinning memory is slow, so do not block the other streams. */
         (void)pthread_mutex_unlock(&link->lock);
         nc_rdma_channel_close(stream->channel);
         stream->channel = NULL;
@@ -413,7 +412,7 @@ void nc_link_stream_gone(struct nc_stream *stream)
     (void)pthread_mutex_unlock(&link->lock);
 }
 
-/* --- Ends --- */
+/* --- Limits, shutdown and statistics --- */
 
 void nc_amst_link_limit(struct nc_amst_link *link, uint64_t limit_bps)
 {
@@ -447,7 +446,7 @@ void nc_amst_link_free(struct nc_amst_link *link)
     if (link == NULL)
         return;
     engine = link->engine;
-    /* The thread that posted LINK_ENDED did so under this lock: let it come out. */
+    /* Wait until the thread that posted LINK_ENDED has released the lock. */
     (void)pthread_mutex_lock(&link->lock);
     (void)pthread_mutex_unlock(&link->lock);
     (void)pthread_mutex_lock(&engine->lock);
@@ -472,19 +471,19 @@ void nc_amst_link_info(struct nc_amst_link *link, struct nc_amst_link_info *ret_
     ret_info->in_flight_bytes = link->in_flight;
     ret_info->streams = link->stream_count;
     for (struct nc_stream *stream = link->streams; stream != NULL; stream = stream->next_in_link) {
-        uint64_t passed;
+        uint64_t elapsed_ns;
 
         ret_info->wire_sent_bytes += atomic_load(&stream->wire_sent_bytes);
         ret_info->wire_received_bytes += atomic_load(&stream->wire_received_bytes);
         if (!stream->idle || now < stream->idle_since_ns)
             continue;
-        passed = now - stream->idle_since_ns;
+        elapsed_ns = now - stream->idle_since_ns;
         if (stream->idle_why == NC_IDLE_EMPTY)
-            ret_info->starved_ns += passed;
+            ret_info->starved_ns += elapsed_ns;
         else if (stream->idle_why == NC_IDLE_LIMITED)
-            ret_info->limited_ns += passed;
+            ret_info->limited_ns += elapsed_ns;
         else
-            ret_info->window_ns += passed;
+            ret_info->window_ns += elapsed_ns;
     }
     (void)pthread_mutex_unlock(&link->lock);
 }

@@ -1,4 +1,4 @@
-/* Objects: their bitmaps, their ends, and how their bytes are read and written. */
+/* Objects: creation, chunk bitmaps, completion and teardown. */
 #define _GNU_SOURCE
 
 #include <errno.h>
@@ -11,7 +11,7 @@
 #include "nc_codec.h"
 #include "nc_crc.h"
 
-/* Holes are kept in units of a page: file systems know no smaller ones that matter. */
+/* Holes are handled in pages; smaller ones do not matter to file systems. */
 #define BLOCK_BYTES 4096
 
 uint32_t nc_object_chunk_size(const struct nc_amst_object *object, uint64_t index)
@@ -75,7 +75,7 @@ static void forget_flights(struct nc_amst_object *object)
         while (flight != NULL) {
             struct nc_flight *next = flight->next;
 
-            /* A thread that builds a frame from it right now puts it away itself. */
+            /* A flight that is being built is ended by its own thread. */
             if (flight->object == object && !flight->building)
                 nc_flight_end(stream, flight);
             flight = next;
@@ -90,7 +90,7 @@ void nc_amst_object_abort(struct nc_amst_object *object)
 
     (void)pthread_mutex_lock(&link->lock);
     if (!object->aborted) {
-        object->users++; /* we are one, so that the end is not told before we are done */
+        object->users++; /* defers OBJECT_ENDED until this function is done */
         object->aborted = true;
         object->finished = true;
         object->info.finished = 1;
@@ -100,7 +100,7 @@ void nc_amst_object_abort(struct nc_amst_object *object)
             *at = object->next;
         forget_flights(object);
         nc_receive_forget(object);
-        /* Streams that send from its memory take the rest into their own. */
+        /* Make zero-copy senders copy their remaining bytes. */
         for (struct nc_stream *stream = link->streams; stream != NULL;
              stream = stream->next_in_link)
             nc_link_kick(stream);
@@ -156,9 +156,9 @@ void nc_link_drop_objects(struct nc_amst_link *link)
     }
 }
 
-/* --- Making --- */
+/* --- Creation --- */
 
-/* An object, or NULL with *err set. `have` and `leaves` are of what is done already. */
+/* Create an object, or return NULL with *err set. `have` and `leaves` describe finished chunks. */
 static struct nc_amst_object *make(struct nc_amst_link *link, enum nc_object_role role,
                                    uint64_t size, uint32_t chunk, const uint8_t *have,
                                    const uint32_t *leaves, struct nc_err *err)
@@ -168,7 +168,7 @@ static struct nc_amst_object *make(struct nc_amst_link *link, enum nc_object_rol
 
     if (chunk < BLOCK_BYTES || chunk % BLOCK_BYTES != 0 || chunk > link->options.max_chunk ||
         size > INT64_MAX) {
-        (void)nc_err_set(err, NC_ERR_INVALID, 0, "%llu bytes in chunks of %u",
+        (void)nc_err_set(err, NC_ERR_INVALID, 0, "invalid object size %llu or chunk size %u",
                          (unsigned long long)size, chunk);
         return NULL;
     }
@@ -184,7 +184,7 @@ static struct nc_amst_object *make(struct nc_amst_link *link, enum nc_object_rol
     object->chunks = size / chunk + (size % chunk != 0);
     object->info.chunks = object->chunks;
     object->zero_leaf = nc_crc32_zeros(0, chunk);
-    words = (object->chunks + 63) / 64 + 1; /* one more, so that none is not a special case */
+    words = (object->chunks + 63) / 64 + 1; /* +1 avoids a zero-size allocation */
     object->todo = calloc(words, sizeof *object->todo);
     object->done = calloc(words, sizeof *object->done);
     object->leaves = calloc(object->chunks + 1, sizeof *object->leaves);
@@ -204,7 +204,7 @@ static struct nc_amst_object *make(struct nc_amst_link *link, enum nc_object_rol
 
 no_memory:
     nc_amst_object_free(object);
-    (void)nc_err_set(err, NC_ERR_MEMORY, ENOMEM, "no memory for an object of %llu bytes",
+    (void)nc_err_set(err, NC_ERR_MEMORY, ENOMEM, "cannot allocate an object of %llu bytes",
                      (unsigned long long)size);
     return NULL;
 }
@@ -228,8 +228,8 @@ int nc_object_enlist(struct nc_amst_object *object, struct nc_err *err)
     list = object->role == NC_OBJECT_SEND ? link->outgoing : link->incoming;
     if (link->aborted || object->number == 0 ||
         nc_object_find(list, object->number, object->generation) != NULL) {
-        int code = link->aborted ? nc_err_set(err, NC_ERR_CLOSED, 0, "the link was ended")
-                                 : nc_err_set(err, NC_ERR_INVALID, 0, "object number %u is taken",
+        int code = link->aborted ? nc_err_set(err, NC_ERR_CLOSED, 0, "link is closed")
+                                 : nc_err_set(err, NC_ERR_INVALID, 0, "object number %u is zero or in use",
                                               object->number);
 
         (void)pthread_mutex_unlock(&link->lock);
@@ -248,7 +248,7 @@ int nc_object_enlist(struct nc_amst_object *object, struct nc_err *err)
     return NC_ERR_OK;
 }
 
-/* The sender's side of it. */
+/* Validate the sender's codec policy and copy its delta base settings. */
 static int give_base(struct nc_amst_object *object, const struct nc_amst_source *source,
                      struct nc_err *err)
 {
@@ -258,7 +258,7 @@ static int give_base(struct nc_amst_object *object, const struct nc_amst_source 
         object->coding.policy > NC_AMST_CODING_FIXED ||
         (object->coding.policy == NC_AMST_CODING_FIXED &&
          (object->coding.codec < 0 || object->coding.codec >= NC_CODEC_COUNT)))
-        return nc_err_set(err, NC_ERR_INVALID, 0, "policy %d, codec %d", object->coding.policy,
+        return nc_err_set(err, NC_ERR_INVALID, 0, "invalid policy %d or codec %d", object->coding.policy,
                           object->coding.codec);
     if (source->base_id == 0)
         return NC_ERR_OK;
@@ -268,13 +268,13 @@ static int give_base(struct nc_amst_object *object, const struct nc_amst_source 
     object->whole = calloc((object->chunks + 63) / 64 + 1, sizeof *object->whole);
     object->held = calloc(source->held_count + 1, sizeof *object->held);
     if (object->whole == NULL || object->held == NULL)
-        return nc_err_set(err, NC_ERR_MEMORY, ENOMEM, "no memory for what the receiver holds");
+        return nc_err_set(err, NC_ERR_MEMORY, ENOMEM, "cannot allocate the delta base ranges");
     for (size_t i = 0; i < source->held_count; i++) {
         const struct nc_amst_range *range = &source->held[i];
 
         if (range->size == 0 || range->offset < end || range->offset > object->size ||
             range->size > object->size - range->offset)
-            return nc_err_set(err, NC_ERR_INVALID, 0, "range %zu of what the receiver holds", i);
+            return nc_err_set(err, NC_ERR_INVALID, 0, "invalid delta base range %zu", i);
         end = range->offset + range->size;
         object->held[i] = *range;
     }
@@ -344,7 +344,7 @@ int nc_amst_receive(struct nc_amst_link *link, const struct nc_amst_target *targ
     return NC_ERR_OK;
 }
 
-/* --- Changing and asking --- */
+/* --- Settings and queries --- */
 
 void nc_amst_object_pause(struct nc_amst_object *object, int paused)
 {
@@ -397,7 +397,7 @@ int nc_amst_object_bitmap(struct nc_amst_object *object, uint8_t *ret_bits, size
                           struct nc_err *err)
 {
     if (size < object->chunks / 8 + (object->chunks % 8 != 0))
-        return nc_err_set(err, NC_ERR_LIMIT, 0, "%zu bytes for %llu chunks", size,
+        return nc_err_set(err, NC_ERR_LIMIT, 0, "bitmap of %zu bytes is too small for %llu chunks", size,
                           (unsigned long long)object->chunks);
     memset(ret_bits, 0, size);
     (void)pthread_mutex_lock(&object->link->lock);
@@ -413,7 +413,7 @@ int nc_amst_object_leaves(struct nc_amst_object *object, uint64_t first, size_t 
                           uint32_t *ret_leaves, struct nc_err *err)
 {
     if (first > object->chunks || count > object->chunks - first)
-        return nc_err_set(err, NC_ERR_LIMIT, 0, "chunks %llu to %llu of %llu",
+        return nc_err_set(err, NC_ERR_LIMIT, 0, "chunks %llu to %llu are out of range (total %llu)",
                           (unsigned long long)first, (unsigned long long)(first + count),
                           (unsigned long long)object->chunks);
     (void)pthread_mutex_lock(&object->link->lock);

@@ -1,5 +1,4 @@
-/* Objects and pipes of the AMST engine, and how they tell what happens to them. A part of
- * nc_amst_internal.h, which says what the locks are. */
+/* Objects, pipes and notices of the AMST engine. See nc_amst_internal.h for the locking rules. */
 #ifndef NC_AMST_OBJECT_H
 #define NC_AMST_OBJECT_H
 
@@ -14,7 +13,7 @@ struct nc_arrival;
 struct nc_stream;
 struct nc_thread;
 
-/* --- Notices: how a subject tells the caller something -------------------------------------- */
+/* --- Notices: pending events of a link, stream or object --- */
 
 enum nc_subject { NC_SUBJECT_LINK, NC_SUBJECT_STREAM, NC_SUBJECT_OBJECT };
 
@@ -27,36 +26,35 @@ struct nc_notice {
     int os_errno;
 };
 
-/* Engine's lock is taken inside. */
+/* Queue an event for nc_amst_poll. Takes the engine lock. */
 void nc_notice_post(struct nc_amst *engine, struct nc_notice *notice, int kind, int code,
                     int os_errno);
 
-/* --- Rates ------------------------------------------------------------------------------------ */
+/* --- Token buckets --- */
 
 struct nc_bucket {
-    uint64_t rate; /* bytes a second; 0: none */
+    uint64_t rate; /* bytes/s; 0: unlimited */
     double tokens;
     uint64_t last_ns;
 };
 
 void nc_bucket_set(struct nc_bucket *bucket, uint64_t rate, uint64_t now_ns);
 void nc_bucket_adjust(struct nc_bucket *bucket, uint64_t rate, uint64_t now_ns);
-/* Nanoseconds until something may be sent; 0: now. */
+/* Return the nanoseconds until sending is allowed; 0 means now. */
 uint64_t nc_bucket_wait(struct nc_bucket *bucket, uint64_t now_ns);
-/* May go into debt, so that a chunk larger than the burst passes at all. */
+/* Consume tokens. May go into debt, so that a chunk larger than the burst can pass. */
 void nc_bucket_take(struct nc_bucket *bucket, int64_t bytes);
 
-/* --- Objects and pipes --------------------------------------------------------------------------
- */
+/* --- Objects and pipes --- */
 
-/* A piece of a byte stream that is kept until the other side has it, or until it is written. */
+/* Part of a byte stream, buffered until it is acknowledged (sender) or written (receiver). */
 struct nc_segment {
     struct nc_segment *next;
     uint64_t offset;
     size_t size;
     size_t taken; /* receiver: bytes already written */
     uint8_t *data;
-    struct nc_arrival *room; /* that the data lies in; NULL: it is little, and follows here */
+    struct nc_arrival *buffer; /* holds the data; NULL: small data follows this struct */
 };
 
 struct nc_watch {
@@ -74,13 +72,13 @@ struct nc_pipe {
     bool busy;                   /* a thread reads from or writes to fd */
     bool registered;
     bool socket;
-    bool waiting; /* epoll tells when fd can be used again */
+    bool waiting; /* for epoll to report fd ready */
     bool end_known;
     bool end_sent;
     bool end_acked;
     uint64_t end;
-    uint64_t next; /* sender: offset of what is read next; receiver: of what is written next */
-    uint64_t read; /* sender: what left the receiver; receiver: what the sender was told of that */
+    uint64_t next; /* next offset to read (sender) or write (receiver) */
+    uint64_t read; /* bytes that the receiver has reported as delivered */
 };
 
 enum nc_object_role { NC_OBJECT_SEND, NC_OBJECT_RECEIVE };
@@ -106,9 +104,9 @@ struct nc_amst_object {
     bool finished;
     _Atomic bool refused;
     bool aborted;
-    unsigned users; /* who may still touch it, see nc_amst_internal.h */
+    unsigned users; /* reference count; see nc_amst_internal.h */
     uint64_t *todo; /* sender: to be sent; receiver: being written, by one thread at a time */
-    struct nc_arrival *waiting; /* receiver: for chunks that another arrival is being written to */
+    struct nc_arrival *waiting; /* receiver: duplicates of chunks being written */
     uint64_t *done;
     uint64_t cursor; /* sender: no word before this one has a bit in todo */
     uint32_t *leaves;
@@ -117,23 +115,23 @@ struct nc_amst_object {
     struct nc_pipe *pipe;
     struct nc_amst_object_info info;
     struct nc_amst_coding coding;
-    bool used; /* receiver: something may lie in the target already, its base */
+    bool used; /* receiver: the target may already contain data (its base) */
     uint32_t base_id;
     int base_fd;
     const uint8_t *base;
     struct nc_amst_range *held;
     size_t held_count;
-    uint64_t *whole;    /* sender, with a base: chunks whose difference was refused */
-    uint8_t classes[4]; /* of the last samples */
+    uint64_t *whole;    /* sender: chunks whose delta was rejected */
+    uint8_t classes[4]; /* content classes of recent samples */
     uint32_t samples;
-    double saved_share;      /* of its bytes, by encoding, lately */
-    double sample_credit_ns; /* that the next one may take */
-    double sample_ns;        /* what the last one took */
-    int rung;                /* of the last chunk, if it was not just tried */
+    double saved_share;      /* recent fraction of bytes saved by encoding */
+    double sample_credit_ns; /* CPU time available for the next sample */
+    double sample_ns;        /* CPU time of the last sample */
+    int rung;                /* of the last chunk, ignoring probes */
     struct nc_amst_coding_info coded;
 };
 
-/* Where bit i of a bitmap is. */
+/* Return bit i of a bitmap. */
 static inline bool nc_bit(const uint64_t *bits, uint64_t i)
 {
     return (bits[i / 64] >> (i % 64) & 1) != 0;
@@ -152,27 +150,27 @@ static inline uint32_t nc_class_of(uint32_t priority)
     return priority < NC_AMST_CLASSES ? priority : NC_AMST_CLASSES - 1;
 }
 uint32_t nc_object_chunk_size(const struct nc_amst_object *object, uint64_t index);
-/* All with the link's lock held. */
+/* Call these with the link lock held. */
 void nc_object_finish(struct nc_amst_object *object, int code, int os_errno);
 void nc_object_chunks_done(struct nc_amst_object *object, uint64_t first, uint64_t count,
                            uint64_t bytes);
-void nc_object_release(struct nc_amst_object *object); /* one user less */
-/* In its place among the link's outgoing ones. */
+void nc_object_release(struct nc_amst_object *object); /* drops a reference */
+/* Insert the object into the link's outgoing list, last in its class. */
 void nc_object_sort(struct nc_amst_link *link, struct nc_amst_object *object);
-/* Without the lock: makes a complete object the link's. */
+/* Add an initialised object to its link. Call unlocked. */
 int nc_object_enlist(struct nc_amst_object *object, struct nc_err *err);
 struct nc_amst_object *nc_object_find(struct nc_amst_object *list, uint32_t number,
                                       uint32_t generation);
 
-/* Outside of the lock. Reads the chunk into `area`, or says why it cannot. */
+/* Read a range of the source into `area`. Call unlocked. */
 int nc_object_read(const struct nc_amst_object *object, uint64_t offset, size_t size, uint8_t *area,
                    struct nc_err *err);
 int nc_object_write(const struct nc_amst_object *object, uint64_t offset, size_t size,
                     const uint8_t *data, struct nc_err *err);
-/* Makes a part read as zero; where it does so already nothing is written. */
+/* Zero a range of the target, skipping the write where it is already a hole. */
 int nc_object_clear(const struct nc_amst_object *object, uint64_t offset, uint64_t length,
                     struct nc_err *err);
-/* Where the next data at or after offset is; size of the object where there is none. */
+/* Return the offset of the next data at or after `offset`, or the object's size if none. */
 uint64_t nc_object_next_data(const struct nc_amst_object *object, uint64_t offset);
 
 #endif

@@ -1,22 +1,22 @@
-/* How what a link sends is spread: over time, over its streams, and between classes. */
+/* Pacing of a link: rate per stream, number of senders and class weights. */
 #include <string.h>
 
 #include "nc_amst_internal.h"
 #include "nc_tcp.h"
 
-/* Of a stream's share, what may wait in its socket: a control frame waits behind that. A timer
- * comes round far more often. */
+/* Limits unsent data per socket, since control frames queue behind it. Timers fire far more
+ * often. */
 #define UNSENT_SECONDS 0.02
-#define UNSENT_MINIMUM (32u * 1024)
-/* The kernel paces each stream, exactly; the bucket over all holds them where it cannot, and must
- * not hold them before. */
-#define BUCKET_SLACK 16
-/* So that a stream's share is never none, nor a segment a second. */
-#define LEAST_SHARE 4096
+#define MIN_UNSENT_BYTES (32u * 1024)
+/* The kernel paces each stream precisely. The link's bucket is only a backstop, so its rate is 1/16
+ * higher. */
+#define BUCKET_SLACK_DIVISOR 16
+/* A stream's share must stay above zero, and above one segment per second. */
+#define MIN_SHARE_BYTES_PER_SECOND 4096
 
 void nc_pace_begin(struct nc_amst_link *link)
 {
-    /* As dwcp.acp.weights are unless an operator sets them. */
+    /* The defaults of dwcp.acp.weights. */
     static const uint32_t weights[NC_AMST_CLASSES] = {1, 16, 4, 1};
 
     memcpy(link->weights, weights, sizeof weights);
@@ -55,10 +55,10 @@ void nc_pace_share(struct nc_amst_link *link)
         if (link->senders != 0 && count > link->senders)
             count = link->senders;
         share = link->pace_bps / (count > 0 ? count : 1);
-        share = share > LEAST_SHARE ? share : LEAST_SHARE;
+        share = share > MIN_SHARE_BYTES_PER_SECOND ? share : MIN_SHARE_BYTES_PER_SECOND;
         unsent = (double)share * UNSENT_SECONDS;
         if (unsent < lowat)
-            lowat = unsent > UNSENT_MINIMUM ? (uint32_t)unsent : UNSENT_MINIMUM;
+            lowat = unsent > MIN_UNSENT_BYTES ? (uint32_t)unsent : MIN_UNSENT_BYTES;
     }
     for (struct nc_stream *stream = link->streams; stream != NULL; stream = stream->next_in_link) {
         if (stream->channel != NULL || stream->share_bps == share)
@@ -84,7 +84,7 @@ void nc_amst_link_pace(struct nc_amst_link *link, uint64_t pace_bps)
     (void)pthread_mutex_lock(&link->lock);
     if (link->pace_bps != pace_bps) {
         link->pace_bps = pace_bps;
-        nc_bucket_set(&link->pace, pace_bps == 0 ? 0 : pace_bps + pace_bps / BUCKET_SLACK + 1,
+        nc_bucket_set(&link->pace, pace_bps == 0 ? 0 : pace_bps + pace_bps / BUCKET_SLACK_DIVISOR + 1,
                       nc_now_ns());
         nc_pace_share(link);
         nc_link_wake(link, link->stream_count);
@@ -92,11 +92,11 @@ void nc_amst_link_pace(struct nc_amst_link *link, uint64_t pace_bps)
     (void)pthread_mutex_unlock(&link->lock);
 }
 
-void nc_amst_link_senders(struct nc_amst_link *link, uint32_t most)
+void nc_amst_link_senders(struct nc_amst_link *link, uint32_t max_senders)
 {
     (void)pthread_mutex_lock(&link->lock);
-    if (link->senders != most) {
-        link->senders = most;
+    if (link->senders != max_senders) {
+        link->senders = max_senders;
         nc_pace_share(link);
         nc_link_wake(link, link->stream_count);
     }
@@ -108,7 +108,7 @@ int nc_amst_link_weight(struct nc_amst_link *link, uint32_t class, uint32_t weig
 {
     if (class == NC_AMST_CLASS_CONTROL || class >= NC_AMST_CLASSES || weight < 1 ||
         weight > NC_AMST_WEIGHT_MAX)
-        return nc_err_set(err, NC_ERR_INVALID, 0, "weight %u for class %u", weight, class);
+        return nc_err_set(err, NC_ERR_INVALID, 0, "invalid weight %u for class %u", weight, class);
     (void)pthread_mutex_lock(&link->lock);
     link->weights[class] = weight;
     (void)pthread_mutex_unlock(&link->lock);
@@ -121,13 +121,13 @@ int nc_amst_link_congestion(struct nc_amst_link *link, uint32_t stream_id, const
     struct nc_stream *stream;
     int code;
 
-    /* Under the lock, so that the descriptor is not another one's meanwhile. */
+    /* Hold the lock so that the descriptor cannot be closed and reused. */
     (void)pthread_mutex_lock(&link->lock);
     for (stream = link->streams; stream != NULL && stream->id != stream_id;
          stream = stream->next_in_link)
         ;
     if (stream == NULL || stream->channel != NULL)
-        code = nc_err_set(err, NC_ERR_NOT_FOUND, 0, "there is no stream %u over TCP", stream_id);
+        code = nc_err_set(err, NC_ERR_NOT_FOUND, 0, "TCP stream %u not found", stream_id);
     else
         code = nc_tcp_set(stream->fd, name, err);
     (void)pthread_mutex_unlock(&link->lock);
