@@ -1,8 +1,7 @@
-/* Byte streams: read from a descriptor here, written to one over there, in order.
+/* Pipes: ordered byte streams from a local descriptor to one on the peer.
  *
- * The sender keeps a segment until the other side has it, so that a dead stream loses nothing; the
- * receiver keeps one until everything before it is written. Both are bounded by the pipe's window.
- */
+ * The sender buffers a segment until it is acknowledged, so a failed stream loses nothing; the
+ * receiver buffers it until all earlier data is written. The pipe's window bounds both. */
 #define _GNU_SOURCE
 
 #include <errno.h>
@@ -16,35 +15,35 @@
 
 #include "nc_amst_internal.h"
 
-/* Read into, where the descriptor does not say how much there is. */
-#define GUESS_BYTES 4096
+/* Read size when FIONREAD fails or reports less. */
+#define MIN_READ_BYTES 4096
 
-/* What a stream has on its way before the next one helps it. What is in order waits for the slowest
- * stream, and each has a queue of its own: a short way needs no more than one. */
-#define ENOUGH_BYTES ((uint64_t)1 << 20)
+/* Bytes in flight on one stream before the next is used. Ordered data waits for the slowest stream,
+ * so a short path is best served by a single one. */
+#define SPILLOVER_BYTES ((uint64_t)1 << 20)
 
-/* Takes over `room`, if there is one, also where it fails. */
-static struct nc_segment *segment_in(struct nc_amst *engine, struct nc_arrival *room, size_t size)
+/* Create a segment. Takes ownership of `buffer`, if any, even on failure. */
+static struct nc_segment *segment_in(struct nc_amst *engine, struct nc_arrival *buffer, size_t size)
 {
-    struct nc_segment *segment = malloc(sizeof *segment + (room != NULL ? 0 : size));
+    struct nc_segment *segment = malloc(sizeof *segment + (buffer != NULL ? 0 : size));
 
     if (segment == NULL) {
-        nc_arrival_give(engine, room);
+        nc_arrival_give(engine, buffer);
         return NULL;
     }
-    *segment = (struct nc_segment){.size = size, .room = room};
-    segment->data = room != NULL ? room->payload : (uint8_t *)(segment + 1);
+    *segment = (struct nc_segment){.size = size, .buffer = buffer};
+    segment->data = buffer != NULL ? buffer->payload : (uint8_t *)(segment + 1);
     return segment;
 }
 
 void nc_segment_free(struct nc_amst *engine, struct nc_segment *segment)
 {
     if (segment != NULL)
-        nc_arrival_give(engine, segment->room);
+        nc_arrival_give(engine, segment->buffer);
     free(segment);
 }
 
-/* The stream that carries pipes until it has enough, at both ends. NULL: none is open. */
+/* Return the open stream with the lowest ID, which both ends prefer for pipes, or NULL. */
 static struct nc_stream *first_stream(const struct nc_amst_link *link)
 {
     struct nc_stream *first = NULL;
@@ -62,7 +61,7 @@ bool nc_pipe_sends(const struct nc_stream *stream)
 
     while (other != NULL &&
            (other->id >= stream->id || other->state != NC_AMST_STREAM_OPEN ||
-            atomic_load(&other->retiring) || other->in_flight_bytes >= ENOUGH_BYTES))
+            atomic_load(&other->retiring) || other->in_flight_bytes >= SPILLOVER_BYTES))
         other = other->next_in_link;
     return other == NULL;
 }
@@ -129,7 +128,7 @@ struct nc_segment *nc_pipe_read(struct nc_amst_object *object, struct nc_stream 
     struct nc_pipe *pipe = object->pipe;
     struct nc_segment *segment;
     size_t room = object->chunk;
-    int there = 0;
+    int available = 0;
     ssize_t got;
     int failure;
 
@@ -137,12 +136,12 @@ struct nc_segment *nc_pipe_read(struct nc_amst_object *object, struct nc_stream 
     if (pipe->window - (pipe->next - pipe->read) < room)
         room = (size_t)(pipe->window - (pipe->next - pipe->read));
     (void)pthread_mutex_unlock(&link->lock);
-    if (ioctl(pipe->fd, FIONREAD, &there) != 0 || there < GUESS_BYTES)
-        there = GUESS_BYTES;
-    if ((size_t)there < room)
-        room = (size_t)there;
+    if (ioctl(pipe->fd, FIONREAD, &available) != 0 || available < MIN_READ_BYTES)
+        available = MIN_READ_BYTES;
+    if ((size_t)available < room)
+        room = (size_t)available;
     segment = segment_in(link->engine,
-                         room > GUESS_BYTES ? nc_arrival_take(link->engine, room) : NULL, room);
+                         room > MIN_READ_BYTES ? nc_arrival_take(link->engine, room) : NULL, room);
     do {
         got = segment == NULL ? -1 : read(pipe->fd, segment->data, room);
         failure = segment == NULL ? ENOMEM : errno;
@@ -186,11 +185,11 @@ void nc_pipe_read_ack(struct nc_amst_object *object)
 static void tell(struct nc_amst_object *object, int kind, uint64_t offset, uint64_t value)
 {
     struct nc_frame frame = {.object = object->number, .generation = object->generation};
-    /* There it mostly shares a frame with the acknowledgement of a segment. */
+    /* On this stream it usually shares a frame with a segment ack. */
     struct nc_stream *stream = first_stream(object->link);
 
     if (stream == NULL)
-        return; /* told again as soon as there is one */
+        return; /* resent when a stream opens */
     nc_ack_queue(stream, kind, &frame, offset, value);
     nc_link_kick(stream);
 }
@@ -274,8 +273,7 @@ void nc_pipe_pump(struct nc_amst_object *object)
     nc_object_release(object);
 }
 
-/* Where a segment belongs among those that wait; NULL: it is there, or breaks the order
- * (*ret_broken). */
+/* Return a segment's insertion point, or NULL for a duplicate or an overlap (*ret_broken). */
 static struct nc_segment **place(struct nc_pipe *pipe, uint64_t offset, uint64_t size,
                                  bool *ret_broken)
 {
@@ -306,13 +304,13 @@ int nc_receive_segment(struct nc_stream *stream, const struct nc_frame *frame, c
     bool broken = false;
 
     if (data != NULL) {
-        /* What is large stays where it was received and opened. */
+        /* Large payloads stay in their receive buffer. */
         segment = segment_in(link->engine, stream->in.arrival, frame->raw_size);
         stream->in.arrival = NULL;
         if (segment == NULL)
             return NC_ERR_MEMORY;
         segment->offset = frame->offset;
-        if (segment->room == NULL)
+        if (segment->buffer == NULL)
             memcpy(segment->data, data, frame->raw_size);
     }
     (void)pthread_mutex_lock(&link->lock);
@@ -355,9 +353,9 @@ out:
     return code;
 }
 
-/* --- Making --- */
+/* --- Creation --- */
 
-/* The thread that will carry the pipe watches it too, so that no second one has to wake. */
+/* Choose the thread that polls a pipe: the one that sends it, to save a wake-up. */
 static struct nc_thread *home_for(struct nc_amst_link *link)
 {
     struct nc_stream *stream;
@@ -385,7 +383,7 @@ static int open_pipe(struct nc_amst_link *link, enum nc_object_role role, uint64
     if (object == NULL || pipe == NULL) {
         free(object);
         free(pipe);
-        return nc_err_set(err, NC_ERR_MEMORY, ENOMEM, "no memory for a byte stream");
+        return nc_err_set(err, NC_ERR_MEMORY, ENOMEM, "cannot allocate a byte stream");
     }
     object->pipe = pipe;
     object->notice.subject = NC_SUBJECT_OBJECT;
@@ -396,7 +394,7 @@ static int open_pipe(struct nc_amst_link *link, enum nc_object_role role, uint64
     object->fd = -1;
     object->chunk = chunk;
     object->class = nc_class_of(priority);
-    object->users = 1; /* the watch; given back when it is closed */
+    object->users = 1; /* the epoll watch; released by nc_pipe_close */
     pipe->watch.kind = NC_WATCH_PIPE;
     pipe->watch.subject = object;
     pipe->window = window;
@@ -404,19 +402,19 @@ static int open_pipe(struct nc_amst_link *link, enum nc_object_role role, uint64
     pipe->fd = fcntl(fd, F_DUPFD_CLOEXEC, 3);
     flags = pipe->fd < 0 ? -1 : fcntl(pipe->fd, F_GETFL);
     if (flags < 0 || fcntl(pipe->fd, F_SETFL, flags | O_NONBLOCK) != 0) {
-        code = nc_err_set(err, NC_ERR_INVALID, errno, "the descriptor cannot be used");
+        code = nc_err_set(err, NC_ERR_INVALID, errno, "invalid byte stream descriptor");
         goto fail;
     }
     pipe->socket = getsockopt(pipe->fd, SOL_SOCKET, SO_TYPE, &type, &size) == 0;
     if (chunk == 0 || chunk > link->options.max_chunk || window == 0) {
-        code = nc_err_set(err, NC_ERR_INVALID, 0, "pieces of %u bytes, a window of %llu", chunk,
+        code = nc_err_set(err, NC_ERR_INVALID, 0, "invalid chunk size %u or window %llu", chunk,
                           (unsigned long long)window);
         goto fail;
     }
     object->todo = calloc(1, sizeof *object->todo);
     object->done = calloc(1, sizeof *object->done);
     if (object->todo == NULL || object->done == NULL) {
-        code = nc_err_set(err, NC_ERR_MEMORY, ENOMEM, "no memory for a byte stream");
+        code = nc_err_set(err, NC_ERR_MEMORY, ENOMEM, "cannot allocate a byte stream");
         goto fail;
     }
     code = nc_object_enlist(object, err);

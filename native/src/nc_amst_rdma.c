@@ -1,13 +1,12 @@
-/* Frames over RDMA: each is one message, put together in the slot it is sent from and copied
- * out of the slot it arrived in before it is opened. */
+/* RDMA transport. Each frame is one message, built in its send slot and copied out of its receive
+ * slot before it is unsealed. */
 #include <errno.h>
 #include <string.h>
 
 #include "nc_amst_internal.h"
 #include "nc_rdma.h"
 
-/* Messages taken in one turn. */
-#define TURN_MESSAGES 4
+#define MAX_MESSAGES_PER_TURN 4
 
 bool nc_amst_rdma_roomy(struct nc_stream *stream)
 {
@@ -18,7 +17,7 @@ bool nc_amst_rdma_roomy(struct nc_stream *stream)
 
 static void failed(struct nc_stream *stream, const struct nc_err *err)
 {
-    /* After both said goodbye the first to close is missed by the other. */
+    /* After both BYEs, an error only means that the peer closed first. */
     if (stream->said_bye && stream->heard_bye) {
         nc_stream_break(stream, NC_ERR_OK, 0);
         return;
@@ -68,8 +67,8 @@ static int take(struct nc_stream *stream, const struct nc_rdma_message *message)
     }
     (void)atomic_fetch_add_explicit(&stream->wire_received_bytes, message->size,
                                     memory_order_relaxed);
-    /* Whoever knows the slot's key can write it at any time, and the key travels in clear: what is
-     * checked and written is a copy that nobody else reaches. */
+    /* Anyone with the slot's key, which is sent in clear, can overwrite the slot at any time:
+     * verify and write a private copy. */
     payload = in->small;
     if (in->want > sizeof in->small) {
         in->arrival = nc_arrival_take(stream->link->engine, in->want);
@@ -88,19 +87,19 @@ static int take(struct nc_stream *stream, const struct nc_rdma_message *message)
 
 void nc_amst_rdma_receive(struct nc_stream *stream)
 {
-    struct nc_rdma_message messages[TURN_MESSAGES];
+    struct nc_rdma_message messages[MAX_MESSAGES_PER_TURN];
     size_t count = 0;
     int room = 0;
     struct nc_err err;
 
-    if (nc_rdma_channel_poll(stream->channel, messages, TURN_MESSAGES, &count, &room, &err) !=
+    if (nc_rdma_channel_poll(stream->channel, messages, MAX_MESSAGES_PER_TURN, &count, &room, &err) !=
         NC_ERR_OK) {
         failed(stream, &err);
         return;
     }
     if (room != 0)
         stream->blocked = false;
-    if (count < TURN_MESSAGES)
+    if (count < MAX_MESSAGES_PER_TURN)
         stream->readable = false;
     for (size_t i = 0; i < count && !stream->broken; i++) {
         if (take(stream, &messages[i]) != NC_ERR_OK)
@@ -108,8 +107,8 @@ void nc_amst_rdma_receive(struct nc_stream *stream)
         if (nc_rdma_channel_release(stream->channel, messages[i].slot, &err) != NC_ERR_OK)
             failed(stream, &err);
     }
-    /* In order after both sides said so: nobody closes a queue pair for us to see. What was said
-     * has to be over there before, since a closed queue pair takes along what it was to send. */
+    /* RDMA has no EOF, so close after both BYEs. Wait for delivery first: closing a queue pair
+     * discards its pending sends. */
     if (stream->said_bye && stream->heard_bye && !stream->out.active &&
         nc_rdma_channel_delivered(stream->channel))
         nc_stream_break(stream, NC_ERR_OK, 0);

@@ -1,4 +1,4 @@
-/* What arrives for an object: checked against what was agreed on, written, acknowledged. */
+/* Validates, writes and acknowledges the frames received for objects. */
 #include <endian.h>
 #include <errno.h>
 #include <stdlib.h>
@@ -16,7 +16,7 @@ void nc_ack_queue(struct nc_stream *stream, int kind, const struct nc_frame *fra
                                .offset = offset,
                                .value = value};
 
-    /* Of a byte stream only the newest place counts. */
+    /* Only a byte stream's latest offset matters. */
     for (size_t i = 0; kind == NC_ACK_READ && i < stream->ack_count; i++) {
         struct nc_frame_ack *old = &stream->acks[i];
 
@@ -29,7 +29,7 @@ void nc_ack_queue(struct nc_stream *stream, int kind, const struct nc_frame *fra
     if (stream->ack_count < NC_ACKS_HELD) {
         stream->acks[stream->ack_count++] = ack;
     } else {
-        /* One that is lost would be waited for: better to lose the stream, and send again. */
+        /* The sender would wait forever for a dropped ack: close the stream so that it resends. */
         nc_link_kill(stream, NC_ERR_CLOSED, "");
     }
 }
@@ -74,9 +74,9 @@ static void count(struct nc_amst_object *object, const struct nc_frame *frame)
     }
 }
 
-/* --- Taking over --- */
+/* --- Validation --- */
 
-/* Bytes of content, which says which chunks these are. */
+/* Return the number of content bytes that the frame covers. */
 static uint64_t length_of(const struct nc_arrival *arrival)
 {
     uint64_t length;
@@ -87,7 +87,7 @@ static uint64_t length_of(const struct nc_arrival *arrival)
     return be64toh(length);
 }
 
-/* The object that it is for, if that has such a place; else the sender was told. */
+/* Return the arrival's object if the range is valid; otherwise reject it and return NULL. */
 static struct nc_amst_object *object_for(struct nc_stream *stream, const struct nc_arrival *arrival)
 {
     const struct nc_frame *frame = &arrival->frame;
@@ -109,7 +109,7 @@ static struct nc_amst_object *object_for(struct nc_stream *stream, const struct 
     return NULL;
 }
 
-/* Only memory, and zeros where there is nothing else, are sure not to keep a stream waiting. */
+/* Return whether handling the frame needs file I/O, which could block the stream. */
 static bool needs_disk(const struct nc_amst_object *object, const struct nc_frame *frame)
 {
     if (object->target == NULL)
@@ -157,11 +157,11 @@ void nc_receive(struct nc_stream *stream, const uint8_t *payload)
 
 enum outcome {
     WRITTEN,
-    KNOWN,      /* it was written before */
-    OTHER_BASE, /* a difference to something that does not lie here: it has to come whole */
-    DAMAGED,    /* not as it was sent: its stream ends, and another one brings it again */
-    FAILED,     /* it cannot be written, and so the object fails */
-    GIVEN_UP,   /* the object was aborted */
+    DUPLICATE,      /* already written */
+    BASE_MISMATCH, /* the delta's base differs: the chunk must be resent whole */
+    CORRUPT,    /* close the stream; another one resends the chunk */
+    FAILED,     /* the write failed, which fails the object */
+    ABORTED,   /* the object was aborted */
 };
 
 /* The chunks from `first` to before `end`. */
@@ -230,13 +230,13 @@ static enum outcome write_chunk(const struct nc_arrival *arrival, struct nc_desk
 
     if ((frame->flags & NC_FRAME_DELTA) != 0 &&
         nc_decode_delta(desk, object, frame, decoded, err) != NC_ERR_OK)
-        return err->code == NC_ERR_NOT_FOUND ? OTHER_BASE : DAMAGED;
+        return err->code == NC_ERR_NOT_FOUND ? BASE_MISMATCH : CORRUPT;
     return nc_object_write(object, frame->offset, frame->raw_size, decoded->data, err) == NC_ERR_OK
                ? WRITTEN
                : FAILED;
 }
 
-/* Chunks that were written before keep what they have. */
+/* Zero the span's chunks, skipping those already written. */
 static enum outcome write_zeros(const struct nc_arrival *arrival, struct span span,
                                 struct nc_err *err)
 {
@@ -263,8 +263,8 @@ static enum outcome write_zeros(const struct nc_arrival *arrival, struct span sp
     return WRITTEN;
 }
 
-/* Tells the sender, where the stream is still there; without an answer it sends everything again on
- * another one. The arrival no longer is a user afterwards. Link's lock held. */
+/* Ack or reject an arrival and release its object. If the stream has closed, the sender resends on
+ * another. Link lock held. */
 static void answer(const struct nc_arrival *arrival, enum outcome outcome, const struct nc_err *err)
 {
     struct nc_amst_object *object = arrival->object;
@@ -274,26 +274,26 @@ static void answer(const struct nc_arrival *arrival, enum outcome outcome, const
     struct nc_stream *stream = nc_link_stream(link, arrival->stream);
     uint64_t window = link->options.receive_window;
 
-    if (outcome == KNOWN)
+    if (outcome == DUPLICATE)
         link->info.duplicate_bytes += frame->raw_size;
-    else if (outcome == OTHER_BASE)
+    else if (outcome == BASE_MISMATCH)
         object->coded.refused_bases++;
-    else if (outcome == DAMAGED)
+    else if (outcome == CORRUPT)
         link->info.bad_frames++;
     else if (outcome == FAILED)
         nc_object_finish(object, err->code, err->os_errno);
     if (stream != NULL) {
         stream->unanswered--;
-        if (outcome == DAMAGED)
+        if (outcome == CORRUPT)
             nc_link_kill(stream, err->code, err->reason);
         else if (outcome == FAILED)
             refuse(stream, frame, err->code, err->os_errno);
-        else if (outcome == GIVEN_UP)
+        else if (outcome == ABORTED)
             refuse(stream, frame, NC_ERR_NOT_FOUND, 0);
         else
-            nc_ack_queue(stream, outcome == OTHER_BASE ? NC_ACK_BASE : kind, frame, frame->offset,
+            nc_ack_queue(stream, outcome == BASE_MISMATCH ? NC_ACK_BASE : kind, frame, frame->offset,
                          length_of(arrival));
-        /* Its own thread sends before it waits. */
+        /* The stream's own thread sends before it sleeps. */
         if (!pthread_equal(pthread_self(), stream->thread->thread))
             nc_link_kick(stream);
     }
@@ -305,7 +305,7 @@ static void answer(const struct nc_arrival *arrival, enum outcome outcome, const
     nc_object_release(object);
 }
 
-/* Link's lock held, and released meanwhile. */
+/* Write an arrival and mark its chunks done. Link lock held, but released for the write. */
 static enum outcome write_it(const struct nc_arrival *arrival, struct span span,
                              struct nc_desk *desk, struct nc_decoded *decoded, struct nc_err *err)
 {
@@ -348,14 +348,13 @@ void nc_receive_write(struct nc_arrival *arrival, struct nc_desk *desk)
                         &err);
     (void)pthread_mutex_lock(&link->lock);
     if (err.code != NC_ERR_OK) {
-        outcome = DAMAGED;
+        outcome = CORRUPT;
     } else if (is_done(object, span)) {
-        outcome = KNOWN;
+        outcome = DUPLICATE;
     } else if (object->aborted) {
-        outcome = GIVEN_UP;
+        outcome = ABORTED;
     } else if (next_with(object->todo, true, span) != span.end) {
-        /* Another copy is being written, and may yet turn out not to be usable: only then is it
-         * known what to answer. */
+        /* A duplicate is being written and may still fail: wait for its outcome. */
         arrival->next = object->waiting;
         object->waiting = arrival;
         (void)pthread_mutex_unlock(&link->lock);
@@ -380,7 +379,7 @@ void nc_receive_forget(struct nc_amst_object *object)
             struct nc_arrival *arrival = lists[i];
 
             lists[i] = arrival->next;
-            answer(arrival, is_done(object, span_of(arrival)) ? KNOWN : GIVEN_UP, NULL);
+            answer(arrival, is_done(object, span_of(arrival)) ? DUPLICATE : ABORTED, NULL);
             nc_arrival_give(engine, arrival);
         }
     }

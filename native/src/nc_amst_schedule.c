@@ -1,24 +1,22 @@
-/* Which piece a stream sends next.
+/* Chooses what a stream sends next.
  *
- * Streams pull: a stream that has room asks, and gets the most urgent piece there is, so that a
- * slow stream takes less by itself. When nothing is left to send, a stream may repeat what another
- * one has had for too long; where a piece belongs is written on it, so that a second copy does no
- * harm. */
+ * Streams pull the most urgent work when they have room, so a slow stream takes less. An idle
+ * stream may resend (hedge) a chunk that is overdue on another; frames carry their offset, so
+ * duplicates are harmless. */
 #include <stdlib.h>
 
 #include "nc_amst_internal.h"
 
-/* A piece that takes this many times the usual is worth a second copy elsewhere; below the floor a
- * copy costs more than it can win. */
-#define HEDGE_TIMES 2.0
+/* Hedge a chunk after this multiple of the usual ack latency. Below the floor, a duplicate costs
+ * more than it gains. */
+#define HEDGE_FACTOR 2.0
 #define HEDGE_FLOOR_NS UINT64_C(20000000)
-/* What control may send while a rate holds the rest, until it no longer does: bulk pays for it, and
- * control that is bulky itself keeps to the rate. */
-#define CONTROL_BORROWS (64u * 1024)
-/* What a frame without content takes of the window. */
-#define SMALL_CREDIT 64
-/* How quickly it is learnt what encoding saves of an object. */
-#define SAVED_LEARN 0.25
+/* Control traffic may exceed a rate limit by this much; other classes repay the debt. */
+#define CONTROL_OVERDRAFT_BYTES (64u * 1024)
+/* Window credit used by a frame without content. */
+#define MIN_CREDIT_BYTES 64
+/* Smoothing factor of an object's estimated encoding savings. */
+#define SAVINGS_ALPHA 0.25
 
 static struct nc_flight *launch(struct nc_stream *stream, struct nc_amst_object *object,
                                 uint8_t frame, uint64_t now_ns)
@@ -26,11 +24,11 @@ static struct nc_flight *launch(struct nc_stream *stream, struct nc_amst_object 
     struct nc_flight *flight = calloc(1, sizeof *flight);
 
     if (flight == NULL)
-        return NULL; /* the piece stays where it was; another turn may have memory */
+        return NULL; /* the work stays queued for a later turn */
     flight->object = object;
     object->users++;
     flight->frame = frame;
-    flight->credit = SMALL_CREDIT;
+    flight->credit = MIN_CREDIT_BYTES;
     flight->sent_ns = now_ns;
     flight->building = true;
     flight->previous = stream->last_flight;
@@ -65,7 +63,7 @@ void nc_flight_charge(struct nc_stream *stream, struct nc_flight *flight)
 
 void nc_flight_shrink(struct nc_stream *stream, struct nc_flight *flight, uint64_t wire)
 {
-    uint64_t credit = wire > SMALL_CREDIT ? wire : SMALL_CREDIT;
+    uint64_t credit = wire > MIN_CREDIT_BYTES ? wire : MIN_CREDIT_BYTES;
 
     if (credit < flight->credit) {
         stream->link->in_flight -= flight->credit - credit;
@@ -82,7 +80,7 @@ void nc_flight_built_as(struct nc_stream *stream, struct nc_flight *flight, uint
     double saved = wire < flight->bytes ? 1 - (double)wire / (double)flight->bytes : 0;
 
     flight->wire = wire;
-    object->saved_share += (saved - object->saved_share) * SAVED_LEARN;
+    object->saved_share += (saved - object->saved_share) * SAVINGS_ALPHA;
     nc_flight_shrink(stream, flight, wire);
 }
 
@@ -127,10 +125,10 @@ static bool pick_pipe(struct nc_stream *stream, struct nc_amst_object *object, u
                       struct nc_work *ret_work)
 {
     struct nc_pipe *pipe = object->pipe;
-    struct nc_segment *again = pipe->segments;
+    struct nc_segment *resend = pipe->segments;
     struct nc_flight *flight;
 
-    if (again == NULL && pipe->end_known) {
+    if (resend == NULL && pipe->end_known) {
         if (pipe->end_sent)
             return false;
         flight = launch(stream, object, NC_FRAME_END, now_ns);
@@ -142,28 +140,28 @@ static bool pick_pipe(struct nc_stream *stream, struct nc_amst_object *object, u
         *ret_work = (struct nc_work){NC_WORK_END, object, flight};
         return true;
     }
-    if (again == NULL && (pipe->busy || pipe->waiting || pipe->next - pipe->read >= pipe->window ||
+    if (resend == NULL && (pipe->busy || pipe->waiting || pipe->next - pipe->read >= pipe->window ||
                           !nc_pipe_sends(stream)))
         return false;
     flight = launch(stream, object, NC_FRAME_SEGMENT, now_ns);
     if (flight == NULL)
         return false;
-    if (again != NULL) {
-        pipe->segments = again->next;
-        again->next = NULL;
-        flight->segment = again;
-        flight->offset = again->offset;
-        flight->bytes = flight->credit = again->size;
+    if (resend != NULL) {
+        pipe->segments = resend->next;
+        resend->next = NULL;
+        flight->segment = resend;
+        flight->offset = resend->offset;
+        flight->bytes = flight->credit = resend->size;
         nc_flight_charge(stream, flight);
     } else {
         flight->credit = 0;
-        pipe->busy = true; /* and the flight is charged when it is known how much there was */
+        pipe->busy = true; /* the flight is charged once its size is known */
     }
     *ret_work = (struct nc_work){NC_WORK_SEGMENT, object, flight};
     return true;
 }
 
-/* Behind all others of its class, so that they take turns. */
+/* Move the object to the end of its class, for round-robin. */
 static void rotate(struct nc_amst_link *link, struct nc_amst_object *object)
 {
     struct nc_amst_object **at = &link->outgoing;
@@ -186,12 +184,12 @@ static bool pick_hedge(struct nc_stream *stream, uint64_t now_ns, struct nc_work
     struct nc_flight *oldest = NULL;
     struct nc_stream *holder = NULL;
     struct nc_flight *copy;
-    uint64_t patience = (uint64_t)(link->ack_ns * HEDGE_TIMES);
+    uint64_t hedge_delay_ns = (uint64_t)(link->ack_ns * HEDGE_FACTOR);
 
     if (link->ack_ns == 0)
         return false;
-    if (patience < HEDGE_FLOOR_NS)
-        patience = HEDGE_FLOOR_NS;
+    if (hedge_delay_ns < HEDGE_FLOOR_NS)
+        hedge_delay_ns = HEDGE_FLOOR_NS;
     for (struct nc_stream *other = link->streams; other != NULL; other = other->next_in_link) {
         struct nc_flight *flight = other->first_flight;
 
@@ -208,8 +206,8 @@ static bool pick_hedge(struct nc_stream *stream, uint64_t now_ns, struct nc_work
     }
     if (oldest == NULL || holder == NULL)
         return false;
-    if (now_ns < oldest->sent_ns + patience) {
-        *ret_wake_ns = oldest->sent_ns + patience;
+    if (now_ns < oldest->sent_ns + hedge_delay_ns) {
+        *ret_wake_ns = oldest->sent_ns + hedge_delay_ns;
         return false;
     }
     copy = launch(stream, oldest->object, NC_FRAME_DATA, now_ns);
@@ -242,7 +240,7 @@ static uint64_t rate_wait(struct nc_amst_link *link, uint64_t now_ns)
     return wait > engine_wait ? wait : engine_wait;
 }
 
-/* What a stream learns while it looks for work. */
+/* State of one search for work. */
 struct search {
     struct nc_stream *stream;
     uint64_t now_ns;
@@ -285,9 +283,9 @@ static bool pick_from(struct search *search, uint32_t class)
     return false;
 }
 
-/* Start-time fair queueing (Goyal, Vin and Cheng, SIGCOMM 1996): the class that was served least,
- * measured by its weight, comes first, and one that had nothing for a while does not catch up on
- * it. Deficits by rounds would share the same, but in bursts as long as a round of the heaviest. */
+/* Pick work by start-time fair queueing (Goyal, Vin and Cheng, SIGCOMM 1996): the class with the
+ * least weighted service goes first, and idle classes earn no credit. Deficit round-robin would
+ * give the same shares, but in longer bursts. */
 static bool pick_by_weight(struct search *search)
 {
     struct nc_amst_link *link = search->stream->link;
@@ -319,18 +317,18 @@ static bool pick_by_weight(struct search *search)
     return false;
 }
 
-/* Control waits for no debt that another class made. */
+/* Pick control work, which does not wait for other classes' rate-limit debt. */
 static bool pick_control(struct search *search, bool held)
 {
     struct nc_amst_link *link = search->stream->link;
 
     if (!held)
         link->borrowed = 0;
-    else if (link->borrowed >= CONTROL_BORROWS)
+    else if (link->borrowed >= CONTROL_OVERDRAFT_BYTES)
         return false;
     if (!pick_from(search, NC_AMST_CLASS_CONTROL))
         return false;
-    if (held) /* of a pipe it is known later how much it was: what it may be at most */
+    if (held) /* a pipe's size is not known yet: assume the maximum */
         link->borrowed += search->work->flight->bytes != 0 ? search->work->flight->bytes
                                                            : search->work->object->chunk;
     return true;

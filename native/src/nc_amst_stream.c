@@ -1,5 +1,4 @@
-/* A stream's life in its thread: greeting, the frames it makes, the frames it takes. nc_amst_tcp.c
- * and nc_amst_rdma.c carry the bytes. */
+/* Stream handshake and frame dispatch. nc_amst_tcp.c and nc_amst_rdma.c are the transports. */
 #define _GNU_SOURCE
 
 #include <errno.h>
@@ -11,7 +10,7 @@
 #include "nc_crc.h"
 #include "nc_rdma.h"
 
-/* --- Life --- */
+/* --- Lifecycle --- */
 
 void nc_stream_break(struct nc_stream *stream, int code, int os_errno)
 {
@@ -47,7 +46,7 @@ static void opened(struct nc_stream *stream)
     (void)pthread_mutex_unlock(&link->lock);
 }
 
-/* Over TCP the greeting was read before there was a stream; over RDMA it is the first message. */
+/* Return whether HELLO is still due. Only on RDMA: on TCP it is read before the stream exists. */
 static bool awaits_hello(const struct nc_stream *stream)
 {
     return stream->channel != NULL && stream->link->options.initiator == 0 &&
@@ -74,7 +73,7 @@ void nc_stream_start(struct nc_stream *stream)
         opened(stream);
 }
 
-/* --- Frames in --- */
+/* --- Incoming frames --- */
 
 bool nc_stream_full(struct nc_stream *stream)
 {
@@ -82,8 +81,7 @@ bool nc_stream_full(struct nc_stream *stream)
     size_t owed;
 
     (void)pthread_mutex_lock(&stream->link->lock);
-    /* That a channel has room for acknowledgements is known from reading it: there they do not
-     * count. */
+    /* Queued acks do not count on RDMA, where only reading reveals room to send them. */
     owed = stream->unanswered + (stream->channel == NULL ? stream->ack_count : 0);
     stream->full = owed > NC_ACKS_HELD - NC_ACKS_FRAME || link->held > link->options.receive_window;
     (void)pthread_mutex_unlock(&stream->link->lock);
@@ -109,7 +107,7 @@ static int bad(struct nc_stream *stream, int code)
     return code;
 }
 
-/* Header in stream->in.header: is it the frame that has to come now? Sets in.frame and in.want. */
+/* Parse stream->in.header and check its type and sequence. Sets in.frame and in.want. */
 int nc_stream_expect(struct nc_stream *stream)
 {
     struct nc_incoming *in = &stream->in;
@@ -127,7 +125,7 @@ int nc_stream_expect(struct nc_stream *stream)
         (in->frame.type == NC_FRAME_HELLO) != awaits_hello(stream) ||
         in->frame.stream != stream->id)
         return bad(stream, NC_ERR_PROTOCOL);
-    /* The limits of a key hold for both ends: a sender that goes on with one is refused. */
+    /* Reject a sender that uses a key beyond its limits. */
     if (in->frame.epoch == receiving->epoch && in->frame.sequence == receiving->sequence &&
         (!encrypted ||
          (receiving->sequence < NC_FRAME_EPOCH_FRAMES && receiving->bytes < NC_FRAME_EPOCH_BYTES)))

@@ -15,16 +15,14 @@
 
 #include "nc_amst_internal.h"
 
-/* A peer whose kernel does not answer for this long is gone; with keepalive the same for an idle
- * one. TCP_USER_TIMEOUT would also end a connection whose other end does not read for so long, as
- * one does whose disk is slow. */
-#define DEAD_MS 10000u
-/* Between two looks at a connection whose bytes are not all acknowledged; the second where it has
- * sent nothing for as long. */
-#define LOOK_NS UINT64_C(10000000)
-#define IDLE_LOOK_MS 1000u
-/* What one turn reads at most, so that other streams of the thread get theirs. */
-#define TURN_BYTES (2u * 1024 * 1024)
+/* A peer whose kernel is silent this long is dead; keepalive covers idle connections.
+ * TCP_USER_TIMEOUT would also drop a peer that is not reading because its disk is slow. */
+#define DEAD_PEER_TIMEOUT_MS 10000u
+/* Liveness check interval while data is unacknowledged, and once sending has gone idle. */
+#define CHECK_INTERVAL_NS UINT64_C(10000000)
+#define IDLE_CHECK_INTERVAL_MS 1000u
+/* Read limit per turn, for fairness among a thread's streams. */
+#define MAX_BYTES_PER_TURN (2u * 1024 * 1024)
 
 static int set(int fd, int level, int name, int value)
 {
@@ -36,53 +34,52 @@ int nc_tcp_prepare(int fd, struct nc_err *err)
     int flags = fcntl(fd, F_GETFL);
 
     if (flags < 0 || fcntl(fd, F_SETFL, flags | O_NONBLOCK) != 0)
-        return nc_err_set(err, NC_ERR_INVALID, errno, "the descriptor is no socket of ours");
+        return nc_err_set(err, NC_ERR_INVALID, errno, "invalid socket descriptor");
     if (set(fd, IPPROTO_TCP, TCP_NODELAY, 1) != 0)
-        return nc_err_set(err, NC_ERR_INVALID, errno, "the descriptor is no TCP socket");
+        return nc_err_set(err, NC_ERR_INVALID, errno, "descriptor is not a TCP socket");
     if (set(fd, IPPROTO_TCP, TCP_NOTSENT_LOWAT, NC_TCP_LOWAT_BYTES) != 0 ||
         set(fd, SOL_SOCKET, SO_KEEPALIVE, 1) != 0 || set(fd, IPPROTO_TCP, TCP_KEEPIDLE, 4) != 0 ||
         set(fd, IPPROTO_TCP, TCP_KEEPINTVL, 2) != 0 || set(fd, IPPROTO_TCP, TCP_KEEPCNT, 3) != 0)
-        return nc_err_set(err, NC_ERR_SYSTEM, errno, "setting socket options failed");
+        return nc_err_set(err, NC_ERR_SYSTEM, errno, "cannot set socket options");
     return NC_ERR_OK;
 }
 
 bool nc_tcp_is_dead(const struct tcp_info *info, uint64_t now_ns, uint64_t *silent_ns)
 {
-    /* A probe of a closed window, or data that was sent after the last answer. Probes and repeated
-     * data come ever less often: between them nothing was asked, however long ago it was answered.
-     */
-    bool asked = info->tcpi_probes > 0 ||
+    /* A zero-window probe, or data sent after the last ack. Probes and retransmissions back off, so
+     * an old ack alone proves nothing. */
+    bool awaits_ack = info->tcpi_probes > 0 ||
                  (info->tcpi_unacked > 0 && info->tcpi_last_ack_recv > info->tcpi_last_data_sent);
 
-    if (!asked)
+    if (!awaits_ack)
         *silent_ns = 0;
     else if (*silent_ns == 0)
         *silent_ns = now_ns;
-    /* A busy peer was asked something at every look, and answered in between. */
-    return asked && now_ns - *silent_ns >= DEAD_MS * UINT64_C(1000000) &&
-           info->tcpi_last_ack_recv >= DEAD_MS;
+    /* A busy peer has data outstanding at every check, but its last ack is recent. */
+    return awaits_ack && now_ns - *silent_ns >= DEAD_PEER_TIMEOUT_MS * UINT64_C(1000000) &&
+           info->tcpi_last_ack_recv >= DEAD_PEER_TIMEOUT_MS;
 }
 
 void nc_tcp_look(struct nc_stream *stream, uint64_t now_ns)
 {
     struct tcp_info info;
     socklen_t size = sizeof info;
-    int unanswered = 0;
+    int queued_bytes = 0;
 
     stream->look_ns = 0;
     memset(&info, 0, sizeof info);
     if (getsockopt(stream->fd, IPPROTO_TCP, TCP_INFO, &info, &size) != 0 ||
-        ioctl(stream->fd, SIOCOUTQ, &unanswered) != 0 || unanswered == 0) {
+        ioctl(stream->fd, SIOCOUTQ, &queued_bytes) != 0 || queued_bytes == 0) {
         stream->silent_ns = 0;
         return;
     }
-    /* Where a full queue of this host dropped a packet and no acknowledgement is due, Linux tries
-     * again after 200 ms, and a byte stream waits on all its connections. This option pushes. */
+    /* If a full local queue dropped a packet and no ack is due, Linux retries only after 200 ms,
+     * stalling the byte stream on all connections. Setting TCP_NODELAY forces a push. */
     if (info.tcpi_notsent_bytes > 0 && info.tcpi_unacked <= 1)
         (void)set(stream->fd, IPPROTO_TCP, TCP_NODELAY, 1);
     stream->look_ns =
         now_ns +
-        (info.tcpi_last_data_sent < IDLE_LOOK_MS ? LOOK_NS : IDLE_LOOK_MS * UINT64_C(1000000));
+        (info.tcpi_last_data_sent < IDLE_CHECK_INTERVAL_MS ? CHECK_INTERVAL_NS : IDLE_CHECK_INTERVAL_MS * UINT64_C(1000000));
     if (nc_tcp_is_dead(&info, now_ns, &stream->silent_ns))
         nc_stream_break(stream, NC_ERR_CLOSED, ETIMEDOUT);
 }
@@ -97,16 +94,16 @@ bool nc_tcp_roomy(const struct nc_stream *stream)
 
 void nc_tcp_pace(int fd, uint64_t rate, uint32_t lowat)
 {
-    /* The kernel takes an unsigned long, and all its bits for none. */
+    /* The kernel takes an unsigned long; ULONG_MAX means unlimited. */
     unsigned long pace = rate == 0 || rate > ULONG_MAX ? ULONG_MAX : (unsigned long)rate;
 
-    /* A socket that is ending refuses; what it sends no longer matters. */
+    /* Errors are ignored: they occur only on a closing socket. */
     (void)setsockopt(fd, SOL_SOCKET, SO_MAX_PACING_RATE, &pace, sizeof pace);
     (void)set(fd, IPPROTO_TCP, TCP_NOTSENT_LOWAT, (int)lowat);
 }
 
-/* By sendmsg. On loopback sendfile of a memfd moved two thirds as much, since it makes one
- * fragment a page, and MSG_ZEROCOPY copies there all the same. */
+/* Send the pending frame with sendmsg. On loopback, sendfile from a memfd reached two thirds of the
+ * throughput (one fragment per page), and MSG_ZEROCOPY copies anyway. */
 static int send_parts(struct nc_stream *stream)
 {
     struct nc_outgoing *out = &stream->out;
@@ -143,7 +140,7 @@ static int send_parts(struct nc_stream *stream)
     }
 }
 
-/* The object is aborted: take what is left of its content into memory, and let it go. */
+/* Copy an aborted object's unsent content into a slab, and release the object. */
 static int let_go(struct nc_stream *stream)
 {
     struct nc_outgoing *out = &stream->out;
@@ -180,7 +177,7 @@ int nc_tcp_send(struct nc_stream *stream)
     }
     sent = send_parts(stream);
     if (stream->look_ns == 0) {
-        stream->look_ns = nc_now_ns() + LOOK_NS;
+        stream->look_ns = nc_now_ns() + CHECK_INTERVAL_NS;
         nc_thread_timer(stream->thread, stream->look_ns);
     }
     if (sent == 1 && out->lender != NULL) {
@@ -194,9 +191,9 @@ int nc_tcp_send(struct nc_stream *stream)
 
 static void ended(struct nc_stream *stream, int os_errno)
 {
-    bool in_order = stream->said_bye && stream->heard_bye && os_errno == 0;
+    bool graceful = stream->said_bye && stream->heard_bye && os_errno == 0;
 
-    nc_stream_break(stream, in_order ? NC_ERR_OK : NC_ERR_CLOSED, os_errno);
+    nc_stream_break(stream, graceful ? NC_ERR_OK : NC_ERR_CLOSED, os_errno);
 }
 
 static uint8_t *payload_of(struct nc_incoming *in)
@@ -204,7 +201,7 @@ static uint8_t *payload_of(struct nc_incoming *in)
     return in->arrival != NULL ? in->arrival->payload : in->small;
 }
 
-/* Takes the frame that is complete; false when the stream broke. */
+/* Handle a fully received frame. Returns false if the stream failed. */
 static bool complete(struct nc_stream *stream, const uint8_t *next_header, size_t next_have)
 {
     struct nc_incoming *in = &stream->in;
@@ -222,7 +219,7 @@ void nc_tcp_receive(struct nc_stream *stream)
 {
     struct nc_incoming *in = &stream->in;
     uint8_t next[NC_FRAME_HEADER_BYTES];
-    size_t budget = TURN_BYTES;
+    size_t budget = MAX_BYTES_PER_TURN;
 
     while (budget > 0 && !stream->broken && !nc_stream_full(stream)) {
         bool header = in->header_have < NC_FRAME_HEADER_BYTES;
@@ -276,11 +273,10 @@ void nc_tcp_receive(struct nc_stream *stream)
     }
 }
 
-/* --- Figures --- */
+/* --- Statistics --- */
 
-/* BBR empties the queue it made once in ten seconds to see the way without it (draft-ietf-ccwg-bbr,
- * 5.3.4), and keeps what it saw; nothing else in the kernel knows that. 0 with another algorithm.
- */
+/* Return BBR's RTT without queueing, or 0 for other algorithms. Only BBR measures it, by draining
+ * its queue every ten seconds (draft-ietf-ccwg-bbr, 5.3.4). */
 static uint32_t base_rtt(int fd, const char *congestion)
 {
     union tcp_cc_info info;
@@ -299,7 +295,7 @@ static void describe(struct nc_stream *stream, struct nc_amst_stream_info *ret_i
     struct tcp_info info;
     socklen_t size = sizeof info;
 
-    /* An older kernel fills less: what it does not know stays zero. */
+    /* Fields unknown to an older kernel stay zero. */
     memset(&info, 0, sizeof info);
     if (getsockopt(stream->fd, IPPROTO_TCP, TCP_INFO, &info, &size) != 0)
         return;

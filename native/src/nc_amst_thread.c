@@ -1,4 +1,4 @@
-/* What a thread of the engine does: it waits for sockets, and gives its streams their turns. */
+/* The event loop of an engine thread, which serves its streams in turn. */
 #define _GNU_SOURCE
 
 #include <errno.h>
@@ -10,7 +10,7 @@
 #include "nc_amst_internal.h"
 #include "nc_codec.h"
 
-#define EVENTS 64
+#define MAX_EVENTS 64
 
 /* --- Slabs --- */
 
@@ -37,7 +37,7 @@ void nc_slab_give(struct nc_thread *thread, uint8_t *slab)
         (void)munmap(slab, NC_SLAB_BYTES);
 }
 
-/* --- Desks --- */
+/* --- Scratch buffers --- */
 
 uint8_t *nc_desk_work(struct nc_desk *desk, enum nc_work_area area)
 {
@@ -104,8 +104,7 @@ void nc_thread_timer(struct nc_thread *thread, uint64_t at_ns)
         thread->next_timer_ns = at_ns;
 }
 
-/* Asks epoll for what the stream can use now, and for nothing else: it would tell of that without
- * end. */
+/* Subscribe only to events that the stream can handle now; epoll is level-triggered. */
 static void watch(struct nc_stream *stream)
 {
     struct epoll_event event = {.data.ptr = &stream->watch};
@@ -134,7 +133,7 @@ static void adopt(struct nc_thread *thread, struct nc_stream *stream)
     nc_thread_ready(stream);
 }
 
-/* What others handed over: new streams, and streams for which there may be work. */
+/* Adopt new streams and queue those that were kicked. */
 static void collect(struct nc_thread *thread)
 {
     struct nc_stream *added;
@@ -158,8 +157,7 @@ static void collect(struct nc_thread *thread)
     }
 }
 
-/* Aborted pipes are closed here, between two batches of events, so that no event already taken from
- * epoll can point to one that is gone. */
+/* Close aborted pipes. Runs between event batches, so no fetched event points to a freed pipe. */
 static void close_pipes(struct nc_thread *thread)
 {
     struct nc_amst_object *closing;
@@ -192,7 +190,7 @@ static void take_events(struct nc_thread *thread, const struct epoll_event *even
             break;
         case NC_WATCH_STREAM:
             stream = watch->subject;
-            /* Nobody is left to answer, and what is not read would not tell. */
+            /* Reading is paused, so the hang-up would otherwise go unnoticed. */
             if (stream->full && (events[i].events & (EPOLLHUP | EPOLLERR)) != 0)
                 nc_stream_break(stream, NC_ERR_CLOSED, 0);
             if ((events[i].events & (EPOLLIN | EPOLLRDHUP | EPOLLHUP | EPOLLERR)) != 0)
@@ -263,7 +261,7 @@ static void bury(struct nc_stream *stream)
     nc_link_stream_gone(stream);
 }
 
-/* One turn of one stream: what has come, then at most a frame out, so that all get their share. */
+/* Run one turn of a stream: receive, then send at most one frame, for fairness. */
 static void serve(struct nc_stream *stream)
 {
     int killed = atomic_load(&stream->killed);
@@ -287,7 +285,7 @@ static void serve_ready(struct nc_thread *thread)
 {
     size_t count = 0;
 
-    /* Only those that are ready now: what they make ready waits for the next round. */
+    /* Streams that become ready during this round wait for the next. */
     for (const struct nc_stream *stream = thread->ready_first; stream != NULL;
          stream = stream->next_ready)
         count++;
@@ -319,14 +317,14 @@ static int patience_ms(const struct nc_thread *thread)
 void *nc_thread_run(void *argument)
 {
     struct nc_thread *thread = argument;
-    struct epoll_event events[EVENTS];
+    struct epoll_event events[MAX_EVENTS];
 
     while (!atomic_load(&thread->engine->closing)) {
-        int patience = patience_ms(thread);
-        uint64_t began = patience != 0 ? nc_now_ns() : 0;
-        int count = epoll_wait(thread->epoll_fd, events, EVENTS, patience);
+        int timeout_ms = patience_ms(thread);
+        uint64_t began = timeout_ms != 0 ? nc_now_ns() : 0;
+        int count = epoll_wait(thread->epoll_fd, events, MAX_EVENTS, timeout_ms);
 
-        if (patience != 0)
+        if (timeout_ms != 0)
             (void)atomic_fetch_add_explicit(&thread->idle_ns, nc_now_ns() - began,
                                             memory_order_relaxed);
         if (count > 0)
