@@ -34,8 +34,10 @@ APPEND = (
     "bpf_key_sig_kfuncs_init,trace_eval_init,tracer_init_tracefs,init_blk_tracer,"
     "init_kprobe_trace,crypto_kdf108_init,blake2s_mod_init,init_encrypted,slab_sysfs_init"
 )
-"""The kernel command line for tests. It disables self-tests, hardening, tracing and BTF parsing,
-which are slow under emulation."""
+"""The tests' kernel command line, without self-tests, hardening, tracing and BTF parsing.
+
+Those are slow under emulation.
+"""
 
 KERNEL = "linux-image-cloud-amd64"
 """The metapackage that depends on the newest kernel for VMs."""
