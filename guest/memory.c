@@ -97,7 +97,8 @@ static uint64_t copy_file(const char *path, uint64_t at)
     uint64_t pages = (uint64_t)status.st_size / PAGE_BYTES;
     uint64_t run = 1 + next_random() % 32, from = next_random() % pages;
     for (; run && at < arena_pages && from < pages; run--, from++, at++) {
-        if (pread(fd, arena + at * PAGE_WORDS, PAGE_BYTES, (off_t)(from * PAGE_BYTES)) != PAGE_BYTES) {
+        if (pread(fd, arena + at * PAGE_WORDS, PAGE_BYTES, (off_t)(from * PAGE_BYTES)) !=
+            PAGE_BYTES) {
             break;
         }
     }
@@ -141,8 +142,8 @@ static void fill_arena(uint64_t mib, int noise, char *response)
     }
     rate = written = late = sum = 0;
     arena_pages = mib * PAGES_PER_MIB;
-    void *memory =
-        mmap(NULL, arena_pages * PAGE_BYTES, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
+    void *memory = mmap(NULL, arena_pages * PAGE_BYTES, PROT_READ | PROT_WRITE,
+                        MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
     if (memory == MAP_FAILED) {
         arena_pages = 0;
         snprintf(response, LINE_BYTES, "error: %s\n", strerror(errno));
@@ -177,7 +178,8 @@ static void handle_request(const char *line, char *response)
         snprintf(response, LINE_BYTES, "written %" PRIu64 " late %" PRIu64 "\n", written, late);
     } else if (!strcmp(line, "check")) {
         uint64_t found = sum_arena();
-        snprintf(response, LINE_BYTES, "%s %016" PRIx64 "\n", found == sum ? "good" : "LOST", found);
+        snprintf(response, LINE_BYTES, "%s %016" PRIx64 "\n", found == sum ? "good" : "LOST",
+                 found);
     } else {
         strcpy(response, "error: fill MIB [random] | dirty PAGES [WORDS [MIB]] | stat | check\n");
     }
@@ -342,7 +344,8 @@ int main(int count, char **arguments)
     }
     reply(fd, count > 1 ? line : "\n");
     size_t used = 0;
-    for (ssize_t got; used < sizeof response - 1 && (got = read(fd, response + used, 1)) == 1; used++) {
+    for (ssize_t got; used < sizeof response - 1 && (got = read(fd, response + used, 1)) == 1;
+         used++) {
         if (response[used] == '\n') {
             used++;
             break;

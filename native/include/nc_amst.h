@@ -18,8 +18,8 @@ struct nc_amst_object;
 /* --- Engine -------------------------------------------------------------------------------- */
 
 struct nc_amst_options {
-    uint32_t threads;   /* 1 to 16 */
-    uint64_t limit_bps; /* bytes/s over all links; 0: unlimited */
+    uint32_t threads;    /* 1 to 16 */
+    uint64_t limit_bps;  /* bytes/s over all links; 0: unlimited */
     uint32_t encode_cpu; /* percent of a core for encoding; 0: unlimited */
 };
 

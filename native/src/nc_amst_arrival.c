@@ -8,7 +8,7 @@
 /* Buffers pooled per size class: fresh memory costs more than the copy into it. */
 #define MAX_SPARE_BUFFERS 16
 
-struct nc_arrival *nc_arrival_take(struct nc_amst *engine, size_t size)
+struct nc_arrival *nc_arrival_alloc(struct nc_amst *engine, size_t size)
 {
     struct nc_arrival *arrival;
     unsigned size_class = 0;
@@ -29,7 +29,7 @@ struct nc_arrival *nc_arrival_take(struct nc_amst *engine, size_t size)
     return arrival;
 }
 
-void nc_arrival_give(struct nc_amst *engine, struct nc_arrival *arrival)
+void nc_arrival_free(struct nc_amst *engine, struct nc_arrival *arrival)
 {
     if (arrival == NULL)
         return;
@@ -57,7 +57,7 @@ void nc_arrival_queue(struct nc_amst *engine, struct nc_arrival *arrival)
     (void)pthread_mutex_unlock(&engine->lock);
 }
 
-struct nc_arrival *nc_arrival_take_back(const struct nc_amst_object *object)
+struct nc_arrival *nc_arrival_dequeue_object(const struct nc_amst_object *object)
 {
     struct nc_amst *engine = object->link->engine;
     struct nc_arrival **at = &engine->first_arrival;
@@ -81,7 +81,7 @@ struct nc_arrival *nc_arrival_take_back(const struct nc_amst_object *object)
     return taken;
 }
 
-void nc_arrival_clear(struct nc_amst *engine)
+void nc_arrival_free_all(struct nc_amst *engine)
 {
     while (engine->first_arrival != NULL) {
         struct nc_arrival *arrival = engine->first_arrival;
@@ -90,7 +90,7 @@ void nc_arrival_clear(struct nc_amst *engine)
         nc_object_release(arrival->object);
         free(arrival);
     }
-    for (size_t i = 0; i < NC_ARRIVAL_ROOMS; i++) {
+    for (size_t i = 0; i < NC_ARRIVAL_SIZE_CLASSES; i++) {
         while (engine->spares[i] != NULL) {
             struct nc_arrival *arrival = engine->spares[i];
 
@@ -117,7 +117,7 @@ void *nc_writer_run(void *argument)
         if (engine->first_arrival == NULL)
             engine->last_arrival = NULL;
         (void)pthread_mutex_unlock(&engine->lock);
-        nc_receive_write(arrival, &writer->desk);
+        nc_receive_write(arrival, &writer->scratch);
         (void)pthread_mutex_lock(&engine->lock);
     }
     (void)pthread_mutex_unlock(&engine->lock);

@@ -5,7 +5,7 @@
 #define BURST_SECONDS 0.02
 #define MIN_BURST_BYTES 65536.0
 
-static double burst(const struct nc_bucket *bucket)
+static double burst_bytes(const struct nc_bucket *bucket)
 {
     double bytes = (double)bucket->rate * BURST_SECONDS;
 
@@ -14,7 +14,7 @@ static double burst(const struct nc_bucket *bucket)
 
 static void refill(struct nc_bucket *bucket, uint64_t now_ns)
 {
-    double limit = burst(bucket);
+    double limit = burst_bytes(bucket);
 
     if (now_ns > bucket->last_ns) {
         bucket->tokens += (double)(now_ns - bucket->last_ns) * 1e-9 * (double)bucket->rate;
@@ -51,7 +51,7 @@ void nc_bucket_adjust(struct nc_bucket *bucket, uint64_t rate, uint64_t now_ns)
     bucket->rate = rate;
 }
 
-uint64_t nc_bucket_wait(struct nc_bucket *bucket, uint64_t now_ns)
+uint64_t nc_bucket_delay_ns(struct nc_bucket *bucket, uint64_t now_ns)
 {
     if (bucket->rate == 0)
         return 0;

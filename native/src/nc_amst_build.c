@@ -6,23 +6,24 @@
 #include "nc_amst_internal.h"
 #include "nc_crc.h"
 
-uint8_t *nc_stream_area(struct nc_stream *stream)
+uint8_t *nc_stream_get_buffer(struct nc_stream *stream)
 {
     if (stream->out.slab == NULL && stream->channel == NULL)
-        stream->out.slab = nc_slab_take(stream->thread);
+        stream->out.slab = nc_slab_alloc(stream->thread);
     return stream->out.slab; /* RDMA: the slot was acquired before scheduling */
 }
 
-void nc_stream_area_back(struct nc_stream *stream)
+void nc_stream_release_buffer(struct nc_stream *stream)
 {
     if (stream->channel != NULL)
         return; /* the slot is kept for the next frame, or freed with the channel */
-    nc_slab_give(stream->thread, stream->out.slab);
+    nc_slab_free(stream->thread, stream->out.slab);
     stream->out.slab = NULL;
 }
 
 /* Seal a frame whose payload already follows the header in `area`. */
-static int seal(struct nc_stream *stream, struct nc_frame *frame, uint8_t *area, size_t size)
+static int seal_in_place(struct nc_stream *stream, struct nc_frame *frame, uint8_t *area,
+                         size_t size)
 {
     return nc_stream_seal(stream, frame, area, area + NC_FRAME_HEADER_BYTES, size, NULL, 0);
 }
@@ -56,16 +57,16 @@ static bool build_segment(struct nc_stream *stream, struct nc_flight *flight)
         nc_pipe_wake(object);
         (void)pthread_mutex_unlock(&link->lock);
     }
-    area = nc_stream_area(stream);
+    area = nc_stream_get_buffer(stream);
     if (area == NULL) {
-        nc_stream_break(stream, NC_ERR_MEMORY, ENOMEM);
+        nc_stream_close(stream, NC_ERR_MEMORY, ENOMEM);
         return false;
     }
     (void)pthread_mutex_lock(&link->lock);
-    wanted = nc_flight_wanted(stream, flight);
+    wanted = nc_flight_keep_or_drop(stream, flight);
     (void)pthread_mutex_unlock(&link->lock);
     if (!wanted) {
-        nc_stream_area_back(stream);
+        nc_stream_release_buffer(stream);
         return true;
     }
     frame.offset = segment->offset;
@@ -73,7 +74,7 @@ static bool build_segment(struct nc_stream *stream, struct nc_flight *flight)
     put32(tail, nc_crc32(0, segment->data, segment->size));
     code = nc_stream_seal(stream, &frame, area, segment->data, segment->size, tail, sizeof tail);
     (void)pthread_mutex_lock(&link->lock);
-    nc_flight_built(stream, flight);
+    nc_flight_mark_built(stream, flight);
     (void)pthread_mutex_unlock(&link->lock);
     return code == NC_ERR_OK;
 }
@@ -84,10 +85,10 @@ static bool build_end(struct nc_stream *stream, struct nc_flight *flight)
                              .object = flight->object->number,
                              .generation = flight->object->generation,
                              .offset = flight->offset};
-    int code = seal(stream, &frame, stream->out.small, 0);
+    int code = seal_in_place(stream, &frame, stream->out.small, 0);
 
     (void)pthread_mutex_lock(&stream->link->lock);
-    nc_flight_built(stream, flight);
+    nc_flight_mark_built(stream, flight);
     (void)pthread_mutex_unlock(&stream->link->lock);
     return code == NC_ERR_OK;
 }
@@ -96,8 +97,8 @@ static bool build_bye(struct nc_stream *stream)
 {
     struct nc_frame frame = {.type = NC_FRAME_BYE};
 
-    stream->said_bye = true;
-    return seal(stream, &frame, stream->out.small, 0) == NC_ERR_OK;
+    stream->bye_sent = true;
+    return seal_in_place(stream, &frame, stream->out.small, 0) == NC_ERR_OK;
 }
 
 static bool build_acks(struct nc_stream *stream, const struct nc_frame_ack *acks, size_t count)
@@ -107,14 +108,15 @@ static bool build_acks(struct nc_stream *stream, const struct nc_frame_ack *acks
     for (size_t i = 0; i < count; i++)
         nc_frame_ack_write(&acks[i],
                            stream->out.small + NC_FRAME_HEADER_BYTES + i * NC_FRAME_ACK_BYTES);
-    return seal(stream, &frame, stream->out.small, count * NC_FRAME_ACK_BYTES) == NC_ERR_OK;
+    return seal_in_place(stream, &frame, stream->out.small, count * NC_FRAME_ACK_BYTES) ==
+           NC_ERR_OK;
 }
 
 /* Build the next frame. Returns true if one is ready or an immediate retry may find one. */
 bool nc_stream_next_frame(struct nc_stream *stream)
 {
     struct nc_amst_link *link = stream->link;
-    struct nc_frame_ack acks[NC_ACKS_FRAME];
+    struct nc_frame_ack acks[NC_MAX_ACKS_PER_FRAME];
     struct nc_work work;
     uint64_t now;
     uint64_t wake_ns;
@@ -124,7 +126,7 @@ bool nc_stream_next_frame(struct nc_stream *stream)
     if (stream->state == NC_AMST_STREAM_GREETING)
         return false;
     (void)pthread_mutex_lock(&link->lock);
-    count = stream->ack_count < NC_ACKS_FRAME ? stream->ack_count : NC_ACKS_FRAME;
+    count = stream->ack_count < NC_MAX_ACKS_PER_FRAME ? stream->ack_count : NC_MAX_ACKS_PER_FRAME;
     if (count > 0) {
         memcpy(acks, stream->acks, count * sizeof acks[0]);
         stream->ack_count -= count;
@@ -132,15 +134,15 @@ bool nc_stream_next_frame(struct nc_stream *stream)
         (void)pthread_mutex_unlock(&link->lock);
         return build_acks(stream, acks, count);
     }
-    if (stream->said_bye && stream->heard_bye) {
+    if (stream->bye_sent && stream->bye_received) {
         (void)pthread_mutex_unlock(&link->lock);
         /* RDMA closes once a completion confirms that the BYE was delivered. */
         if (stream->channel == NULL)
-            nc_stream_break(stream, NC_ERR_OK, 0);
+            nc_stream_close(stream, NC_ERR_OK, 0);
         return false;
     }
     (void)pthread_mutex_unlock(&link->lock);
-    if (stream->channel != NULL ? !nc_amst_rdma_roomy(stream) : !nc_tcp_roomy(stream)) {
+    if (stream->channel != NULL ? !nc_amst_rdma_acquire_slot(stream) : !nc_tcp_can_send(stream)) {
         stream->blocked = true;
         return false;
     }
@@ -148,11 +150,11 @@ bool nc_stream_next_frame(struct nc_stream *stream)
     (void)pthread_mutex_lock(&link->lock);
     why = nc_schedule(stream, now, &work, &wake_ns);
     if (work.kind == NC_WORK_NONE) {
-        nc_link_idle(stream, why, now);
+        nc_link_mark_idle(stream, why, now);
         stream->wake_ns = wake_ns;
-        nc_thread_timer(stream->thread, wake_ns);
+        nc_thread_set_timer(stream->thread, wake_ns);
     } else {
-        nc_link_not_idle(stream, now);
+        nc_link_mark_busy(stream, now);
         stream->wake_ns = 0;
     }
     (void)pthread_mutex_unlock(&link->lock);
@@ -193,8 +195,8 @@ void nc_stream_transmit(struct nc_stream *stream)
             stream->blocked = true;
             return;
         }
-        nc_stream_area_back(stream);
+        nc_stream_release_buffer(stream);
         stream->out.active = false;
     }
-    nc_thread_ready(stream);
+    nc_thread_mark_ready(stream);
 }

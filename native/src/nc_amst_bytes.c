@@ -48,15 +48,16 @@ static int write_at(int fd, const uint8_t *data, size_t size, uint64_t offset, s
             size -= (size_t)put;
             offset += (uint64_t)put;
         } else if (put == 0 || errno != EINTR) {
-            return nc_err_set(err, NC_ERR_SYSTEM, put == 0 ? EIO : errno, "cannot write the target");
+            return nc_err_set(err, NC_ERR_SYSTEM, put == 0 ? EIO : errno,
+                              "cannot write the target");
         }
     }
     return NC_ERR_OK;
 }
 
 /* Return whether the block is all zeros and the target already reads as zero there. */
-static bool is_there(const struct nc_amst_object *object, const uint8_t *data, size_t size,
-                     uint64_t offset)
+static bool is_redundant_zero_block(const struct nc_amst_object *object, const uint8_t *data,
+                                    size_t size, uint64_t offset)
 {
     uint8_t found[BLOCK_BYTES];
     ssize_t got;
@@ -69,8 +70,8 @@ static bool is_there(const struct nc_amst_object *object, const uint8_t *data, s
     return got >= 0 && nc_is_zero(found, (size_t)got);
 }
 
-int nc_object_clear(const struct nc_amst_object *object, uint64_t offset, uint64_t length,
-                    struct nc_err *err)
+int nc_object_zero_range(const struct nc_amst_object *object, uint64_t offset, uint64_t length,
+                         struct nc_err *err)
 {
     static const uint8_t zeros[65536];
 
@@ -111,7 +112,7 @@ int nc_object_write(const struct nc_amst_object *object, uint64_t offset, size_t
         size_t block = size - at < BLOCK_BYTES ? size - at : BLOCK_BYTES;
         int code = NC_ERR_OK;
 
-        if (!is_there(object, data + at, block, offset + at))
+        if (!is_redundant_zero_block(object, data + at, block, offset + at))
             continue;
         if (at > start)
             code = write_at(object->fd, data + start, at - start, offset + start, err);

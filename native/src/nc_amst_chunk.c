@@ -29,7 +29,7 @@ static void send_in_place(struct nc_stream *stream, struct nc_frame *frame, cons
 }
 
 /* Extend a single-chunk flight to all unsent chunks that follow in the same hole. */
-static void widen(struct nc_stream *stream, struct nc_flight *flight, uint64_t next_data)
+static void extend_over_hole(struct nc_stream *stream, struct nc_flight *flight, uint64_t next_data)
 {
     struct nc_amst_object *object = flight->object;
     uint64_t end = next_data >= object->size ? object->chunks : next_data / object->chunk;
@@ -50,7 +50,7 @@ static void widen(struct nc_stream *stream, struct nc_flight *flight, uint64_t n
 }
 
 /* Build a ZERO frame for the flight. Called with the link lock held; releases it. */
-static bool send_zeros(struct nc_stream *stream, struct nc_flight *flight, uint64_t next_data)
+static bool build_zero_frame(struct nc_stream *stream, struct nc_flight *flight, uint64_t next_data)
 {
     struct nc_amst_object *object = flight->object;
     struct nc_frame frame = {.type = NC_FRAME_ZERO,
@@ -60,11 +60,11 @@ static bool send_zeros(struct nc_stream *stream, struct nc_flight *flight, uint6
     uint64_t length;
     int code;
 
-    if (!nc_flight_wanted(stream, flight)) {
+    if (!nc_flight_keep_or_drop(stream, flight)) {
         (void)pthread_mutex_unlock(&stream->link->lock);
         return true;
     }
-    widen(stream, flight, next_data);
+    extend_over_hole(stream, flight, next_data);
     object->coded.zero_chunks += flight->count;
     object->coded.zero_bytes += flight->bytes;
     length = htobe64(flight->bytes);
@@ -73,22 +73,22 @@ static bool send_zeros(struct nc_stream *stream, struct nc_flight *flight, uint6
     code = nc_stream_seal(stream, &frame, stream->out.small,
                           stream->out.small + NC_FRAME_HEADER_BYTES, sizeof length, NULL, 0);
     (void)pthread_mutex_lock(&stream->link->lock);
-    nc_flight_built(stream, flight);
+    nc_flight_mark_built(stream, flight);
     (void)pthread_mutex_unlock(&stream->link->lock);
     return code == NC_ERR_OK;
 }
 
 /* Fail the stream for lack of memory. The flight is requeued with the stream's others. */
-static bool no_memory(struct nc_stream *stream)
+static bool fail_out_of_memory(struct nc_stream *stream)
 {
-    nc_stream_break(stream, NC_ERR_MEMORY, ENOMEM);
+    nc_stream_close(stream, NC_ERR_MEMORY, ENOMEM);
     return false;
 }
 
 /* Return the chunk's content, read into `area` or in place. On error, fail the object and return
  * NULL. */
-static const uint8_t *load(struct nc_stream *stream, struct nc_flight *flight, bool stable_memory,
-                           uint8_t *area)
+static const uint8_t *load_chunk(struct nc_stream *stream, struct nc_flight *flight,
+                                 bool stable_memory, uint8_t *area)
 {
     struct nc_amst_object *object = flight->object;
     struct nc_err err = {.code = NC_ERR_OK};
@@ -98,7 +98,7 @@ static const uint8_t *load(struct nc_stream *stream, struct nc_flight *flight, b
     area += NC_FRAME_HEADER_BYTES;
     if (nc_object_read(object, flight->offset, (size_t)flight->bytes, area, &err) == NC_ERR_OK)
         return area;
-    nc_stream_area_back(stream);
+    nc_stream_release_buffer(stream);
     (void)pthread_mutex_lock(&stream->link->lock);
     nc_object_finish(object, err.code, err.os_errno);
     nc_flight_end(stream, flight);
@@ -136,17 +136,17 @@ bool nc_stream_build_chunk(struct nc_stream *stream, struct nc_flight *flight)
 
         if (next_data >= flight->offset + size) {
             (void)pthread_mutex_lock(&link->lock);
-            return send_zeros(stream, flight, next_data);
+            return build_zero_frame(stream, flight, next_data);
         }
     }
     if (!in_place) {
-        area = nc_stream_area(stream);
+        area = nc_stream_get_buffer(stream);
         if (area == NULL)
-            return no_memory(stream);
+            return fail_out_of_memory(stream);
     }
     if (encodes)
         read_ns = nc_cpu_ns();
-    content = load(stream, flight, stable_memory, area);
+    content = load_chunk(stream, flight, stable_memory, area);
     if (content == NULL)
         return true;
     checksum = nc_crc32(0, content, size);
@@ -156,9 +156,9 @@ bool nc_stream_build_chunk(struct nc_stream *stream, struct nc_flight *flight)
         nc_encode(stream, flight, content, size, &coded);
     }
     if (in_place && coded.data != NULL) {
-        area = nc_stream_area(stream);
+        area = nc_stream_get_buffer(stream);
         if (area == NULL)
-            return no_memory(stream);
+            return fail_out_of_memory(stream);
     }
     (void)pthread_mutex_lock(&link->lock);
     if (encodes) {
@@ -168,24 +168,24 @@ bool nc_stream_build_chunk(struct nc_stream *stream, struct nc_flight *flight)
         stream->spent_wire = stream->spent_ns = 0;
     }
     if (coded.zero) {
-        nc_stream_area_back(stream);
-        return send_zeros(stream, flight, flight->offset + size);
+        nc_stream_release_buffer(stream);
+        return build_zero_frame(stream, flight, flight->offset + size);
     }
     object->leaves[flight->first] = checksum;
     flight->delta = (coded.flags & NC_FRAME_DELTA) != 0;
-    nc_flight_built_as(stream, flight, coded.data != NULL ? coded.size : size);
-    wanted = nc_flight_wanted(stream, flight);
+    nc_flight_set_wire_size(stream, flight, coded.data != NULL ? coded.size : size);
+    wanted = nc_flight_keep_or_drop(stream, flight);
     if (wanted && in_place && coded.data == NULL) {
         send_in_place(stream, &frame, content, size, checksum);
-        stream->out.lender = object;
+        stream->out.pinned_object = object;
         object->users++;
-        nc_flight_built(stream, flight);
+        nc_flight_mark_built(stream, flight);
         (void)pthread_mutex_unlock(&link->lock);
         return true;
     }
     (void)pthread_mutex_unlock(&link->lock);
     if (!wanted) {
-        nc_stream_area_back(stream);
+        nc_stream_release_buffer(stream);
         return true;
     }
     put32(tail, checksum);
@@ -204,7 +204,7 @@ bool nc_stream_build_chunk(struct nc_stream *stream, struct nc_flight *flight)
         seal_ns = nc_cpu_ns() - seal_ns;
     (void)pthread_mutex_lock(&link->lock);
     nc_encode_charge(object, NC_AMST_STAGE_SEAL, seal_ns);
-    nc_flight_built(stream, flight);
+    nc_flight_mark_built(stream, flight);
     (void)pthread_mutex_unlock(&link->lock);
     return code == NC_ERR_OK;
 }

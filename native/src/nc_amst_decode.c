@@ -8,12 +8,12 @@
 #include "nc_crc.h"
 #include "nc_delta.h"
 
-static int undo_codec(struct nc_desk *desk, const struct nc_frame *frame, const uint8_t *coded,
-                      size_t coded_size, size_t size, enum nc_work_area where,
+static int decompress(struct nc_scratch *scratch, const struct nc_frame *frame,
+                      const uint8_t *coded, size_t coded_size, size_t size, enum nc_work_area where,
                       struct nc_decoded *ret_decoded, struct nc_err *err)
 {
-    uint8_t *area = nc_desk_work(desk, where);
-    struct nc_codec *codec = nc_desk_codec(desk);
+    uint8_t *area = nc_scratch_buffer(scratch, where);
+    struct nc_codec *codec = nc_scratch_codec(scratch);
 
     if (area == NULL || codec == NULL)
         return nc_err_set(err, NC_ERR_MEMORY, 0, "cannot allocate a decode buffer");
@@ -22,7 +22,7 @@ static int undo_codec(struct nc_desk *desk, const struct nc_frame *frame, const 
     return nc_codec_decode(codec, frame->codec, coded, coded_size, area, size, err);
 }
 
-int nc_decode(struct nc_desk *desk, unsigned codecs, const struct nc_frame *frame,
+int nc_decode(struct nc_scratch *scratch, unsigned codecs, const struct nc_frame *frame,
               const uint8_t *payload, struct nc_decoded *ret_decoded, struct nc_err *err)
 {
     size_t size = frame->wire_size - NC_FRAME_CHECKSUM_BYTES;
@@ -31,8 +31,7 @@ int nc_decode(struct nc_desk *desk, unsigned codecs, const struct nc_frame *fram
 
     if ((frame->codec != NC_CODEC_RAW && (codecs >> frame->codec & 1) == 0) ||
         (frame->flags != 0 && (codecs & NC_AMST_DELTA) == 0))
-        return nc_err_set(err, NC_ERR_PROTOCOL, 0,
-                          "chunk encoding was not negotiated (codec %u%s)",
+        return nc_err_set(err, NC_ERR_PROTOCOL, 0, "chunk encoding was not negotiated (codec %u%s)",
                           frame->codec, frame->flags != 0 ? ", delta" : "");
     *ret_decoded =
         (struct nc_decoded){.data = payload, .size = size, .checksum = get32(payload + size)};
@@ -48,14 +47,14 @@ int nc_decode(struct nc_desk *desk, unsigned codecs, const struct nc_frame *fram
                               "invalid delta size %u for a chunk of %u bytes", delta_size,
                               frame->raw_size);
         if (frame->codec != NC_CODEC_RAW)
-            code = undo_codec(desk, frame, ret_decoded->data, ret_decoded->size, delta_size,
+            code = decompress(scratch, frame, ret_decoded->data, ret_decoded->size, delta_size,
                               NC_WORK_DELTA, ret_decoded, err);
         ret_decoded->cpu_ns = nc_cpu_ns() - cpu;
         return code;
     }
     if (frame->codec != NC_CODEC_RAW)
-        code = undo_codec(desk, frame, payload, size, frame->raw_size, NC_WORK_CONTENT, ret_decoded,
-                          err);
+        code = decompress(scratch, frame, payload, size, frame->raw_size, NC_WORK_CONTENT,
+                          ret_decoded, err);
     if (code == NC_ERR_OK &&
         nc_crc32(0, ret_decoded->data, frame->raw_size) != ret_decoded->checksum)
         code = nc_err_set(err, NC_ERR_INTEGRITY, 0, "chunk checksum mismatch");
@@ -64,8 +63,9 @@ int nc_decode(struct nc_desk *desk, unsigned codecs, const struct nc_frame *fram
 }
 
 /* Return the delta base at the frame's offset, or NULL if it is unavailable. */
-static const uint8_t *base_of(struct nc_desk *desk, const struct nc_amst_object *object,
-                              const struct nc_frame *frame)
+static const uint8_t *read_delta_base(struct nc_scratch *scratch,
+                                      const struct nc_amst_object *object,
+                                      const struct nc_frame *frame)
 {
     uint8_t *area;
     size_t have = 0;
@@ -74,7 +74,7 @@ static const uint8_t *base_of(struct nc_desk *desk, const struct nc_amst_object 
         return NULL;
     if (object->base != NULL)
         return object->base + frame->offset;
-    area = nc_desk_work(desk, NC_WORK_BASE);
+    area = nc_scratch_buffer(scratch, NC_WORK_BASE);
     while (area != NULL && have < frame->raw_size) {
         ssize_t got = pread(object->base_fd, area + have, frame->raw_size - have,
                             (off_t)(frame->offset + have));
@@ -91,12 +91,12 @@ static const uint8_t *base_of(struct nc_desk *desk, const struct nc_amst_object 
     return area;
 }
 
-int nc_decode_delta(struct nc_desk *desk, const struct nc_amst_object *object,
+int nc_decode_delta(struct nc_scratch *scratch, const struct nc_amst_object *object,
                     const struct nc_frame *frame, struct nc_decoded *decoded, struct nc_err *err)
 {
     uint64_t cpu = nc_cpu_ns();
-    const uint8_t *base = base_of(desk, object, frame);
-    uint8_t *area = nc_desk_work(desk, NC_WORK_CONTENT);
+    const uint8_t *base = read_delta_base(scratch, object, frame);
+    uint8_t *area = nc_scratch_buffer(scratch, NC_WORK_CONTENT);
     int code;
 
     if (area == NULL)

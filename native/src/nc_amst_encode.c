@@ -38,7 +38,7 @@ void nc_encode_charge(struct nc_amst_object *object, enum nc_amst_stage stage, u
 
 /* --- CPU budget --- */
 
-static bool budget_left(struct nc_amst *engine, uint64_t now_ns)
+static bool has_cpu_budget(struct nc_amst *engine, uint64_t now_ns)
 {
     double rate = engine->encode_cpu / 100.0;
     bool left = true;
@@ -55,7 +55,7 @@ static bool budget_left(struct nc_amst *engine, uint64_t now_ns)
     return left;
 }
 
-static void budget_take(struct nc_amst *engine, uint64_t cpu_ns)
+static void charge_cpu_budget(struct nc_amst *engine, uint64_t cpu_ns)
 {
     if (engine->encode_cpu == 0)
         return;
@@ -68,8 +68,8 @@ static void budget_take(struct nc_amst *engine, uint64_t cpu_ns)
 
 /* Build the base in `area`: content in the ranges that the receiver holds, zeros elsewhere. Returns
  * false if it holds none of this chunk. */
-static bool lay_out(const struct nc_amst_object *object, uint64_t offset, const uint8_t *content,
-                    size_t size, uint8_t *area)
+static bool build_base_from_ranges(const struct nc_amst_object *object, uint64_t offset,
+                                   const uint8_t *content, size_t size, uint8_t *area)
 {
     size_t low = 0;
     size_t high = object->held_count;
@@ -101,19 +101,20 @@ static bool lay_out(const struct nc_amst_object *object, uint64_t offset, const 
     return true;
 }
 
-static const uint8_t *base_of(struct nc_desk *desk, const struct nc_amst_object *object,
-                              uint64_t offset, const uint8_t *content, size_t size)
+static const uint8_t *read_delta_base(struct nc_scratch *scratch,
+                                      const struct nc_amst_object *object, uint64_t offset,
+                                      const uint8_t *content, size_t size)
 {
     uint8_t *area;
     size_t have = 0;
 
     if (object->base != NULL)
         return object->base + offset;
-    area = nc_desk_work(desk, NC_WORK_BASE);
+    area = nc_scratch_buffer(scratch, NC_WORK_BASE);
     if (area == NULL)
         return NULL;
     if (object->base_fd < 0)
-        return lay_out(object, offset, content, size, area) ? area : NULL;
+        return build_base_from_ranges(object, offset, content, size, area) ? area : NULL;
     while (have < size) {
         ssize_t got = pread(object->base_fd, area + have, size - have, (off_t)(offset + have));
 
@@ -125,11 +126,11 @@ static const uint8_t *base_of(struct nc_desk *desk, const struct nc_amst_object 
 }
 
 /* Store the chunk's delta and its header in `coded`, if the delta is small enough. */
-static void take_delta(struct nc_desk *desk, const struct nc_amst_object *object, uint64_t offset,
-                       const uint8_t *content, size_t size, struct nc_coded *coded)
+static void try_delta(struct nc_scratch *scratch, const struct nc_amst_object *object,
+                      uint64_t offset, const uint8_t *content, size_t size, struct nc_coded *coded)
 {
-    const uint8_t *base = base_of(desk, object, offset, content, size);
-    uint8_t *area = base != NULL ? nc_desk_work(desk, NC_WORK_DELTA) : NULL;
+    const uint8_t *base = read_delta_base(scratch, object, offset, content, size);
+    uint8_t *area = base != NULL ? nc_scratch_buffer(scratch, NC_WORK_DELTA) : NULL;
     size_t delta;
 
     if (area == NULL || MAX_DELTA_BYTES(size) <= NC_FRAME_DELTA_BYTES)
@@ -148,13 +149,13 @@ static void take_delta(struct nc_desk *desk, const struct nc_amst_object *object
 
 /* --- Compression --- */
 
-static int sample(struct nc_desk *desk, unsigned codecs, const uint8_t *content, size_t size,
-                  size_t piece)
+static int classify_content(struct nc_scratch *scratch, unsigned codecs, const uint8_t *content,
+                            size_t size, size_t piece)
 {
     bool lz4 = (codecs & 1u << NC_CODEC_LZ4) != 0;
-    uint8_t *area = nc_desk_work(desk, NC_WORK_CONTENT);
-    uint8_t *out = nc_desk_work(desk, NC_WORK_CODED);
-    struct nc_codec *codec = nc_desk_codec(desk);
+    uint8_t *area = nc_scratch_buffer(scratch, NC_WORK_CONTENT);
+    uint8_t *out = nc_scratch_buffer(scratch, NC_WORK_CODED);
+    struct nc_codec *codec = nc_scratch_codec(scratch);
     size_t taken = 0;
     size_t coded = 0;
 
@@ -175,8 +176,8 @@ static int sample(struct nc_desk *desk, unsigned codecs, const uint8_t *content,
     return nc_hde_class(taken, coded);
 }
 
-static void note_change(struct nc_amst_object *object, const struct nc_hde_chooser *chooser,
-                        int content_class, int from, int to, int why, uint64_t now_ns)
+static void log_codec_change(struct nc_amst_object *object, const struct nc_hde_chooser *chooser,
+                             int content_class, int from, int to, int why, uint64_t now_ns)
 {
     struct nc_amst_coding_info *info = &object->coded;
     uint64_t last = info->change_count == 0
@@ -198,7 +199,7 @@ static void note_change(struct nc_amst_object *object, const struct nc_hde_choos
     };
 }
 
-static int least_class(const struct nc_amst_object *object)
+static int least_compressible_class(const struct nc_amst_object *object)
 {
     int least = NC_HDE_CLASSES - 1;
 
@@ -209,15 +210,15 @@ static int least_class(const struct nc_amst_object *object)
 
 /* Choose the codec rung for a chunk. Also returns its content class, because other threads may
  * change the object's class before the chunk is encoded. */
-static int choose(struct nc_stream *stream, struct nc_amst_object *object, const uint8_t *content,
-                  size_t size, uint64_t now_ns, int *ret_class)
+static int choose_rung(struct nc_stream *stream, struct nc_amst_object *object,
+                       const uint8_t *content, size_t size, uint64_t now_ns, int *ret_class)
 {
     struct nc_amst_link *link = stream->link;
     struct nc_hde_chooser *chooser = &link->chooser;
     uint32_t ladder =
         nc_hde_ladder(link->options.codecs, object->coding.level_min, object->coding.level_max);
     enum nc_hde_why why = NC_HDE_WHY_CONTENT;
-    bool within_budget = budget_left(link->engine, now_ns);
+    bool within_budget = has_cpu_budget(link->engine, now_ns);
     double expected_ns;
     bool should_sample;
     int class;
@@ -227,8 +228,8 @@ static int choose(struct nc_stream *stream, struct nc_amst_object *object, const
     if (ladder == 1u << NC_HDE_RAW)
         return NC_HDE_RAW;
     (void)pthread_mutex_lock(&link->lock);
-    nc_encode_foresee(link);
-    class = least_class(object);
+    nc_encode_seed_estimates(link);
+    class = least_compressible_class(object);
     expected_ns =
         (double)size * chooser->cores / nc_hde_goodput(chooser, class, chooser->best[class]);
     object->sample_credit_ns += SAMPLE_SHARE * expected_ns;
@@ -237,8 +238,8 @@ static int choose(struct nc_stream *stream, struct nc_amst_object *object, const
     if (should_sample) {
         uint64_t cpu = nc_cpu_ns();
 
-        class = sample(&stream->thread->desk, link->options.codecs, content, size,
-                       expected_ns < SAMPLE_SHORT_NS ? SAMPLE_SHORT_BYTES : SAMPLE_BYTES);
+        class = classify_content(&stream->thread->scratch, link->options.codecs, content, size,
+                                 expected_ns < SAMPLE_SHORT_NS ? SAMPLE_SHORT_BYTES : SAMPLE_BYTES);
         cpu = nc_cpu_ns() - cpu;
         (void)pthread_mutex_lock(&link->lock);
         object->classes[object->samples++ % RECENT_SAMPLES] = (uint8_t)class;
@@ -246,7 +247,7 @@ static int choose(struct nc_stream *stream, struct nc_amst_object *object, const
         object->sample_ns = (double)cpu;
         nc_encode_charge(object, NC_AMST_STAGE_SAMPLE, cpu);
         (void)pthread_mutex_unlock(&link->lock);
-        budget_take(link->engine, cpu);
+        charge_cpu_budget(link->engine, cpu);
     }
     (void)pthread_mutex_lock(&link->lock);
     if (within_budget) {
@@ -260,9 +261,9 @@ static int choose(struct nc_stream *stream, struct nc_amst_object *object, const
     if (!within_budget || rung == chooser->best[class]) {
         if (object->rung != rung &&
             object->coded.chunks[0] + object->coded.chunks[1] + object->coded.chunks[2] > 0)
-            note_change(object, chooser, class, object->rung, rung, (int)why, now_ns);
+            log_codec_change(object, chooser, class, object->rung, rung, (int)why, now_ns);
         else if (object->coded.change_count == 0)
-            note_change(object, chooser, class, rung, rung, NC_HDE_WHY_START, now_ns);
+            log_codec_change(object, chooser, class, rung, rung, NC_HDE_WHY_START, now_ns);
         object->rung = rung;
     }
     (void)pthread_mutex_unlock(&link->lock);
@@ -270,8 +271,9 @@ static int choose(struct nc_stream *stream, struct nc_amst_object *object, const
     return rung;
 }
 
-static void learn(struct nc_stream *stream, struct nc_amst_object *object, int content_class,
-                  int rung, size_t size, size_t coded, uint64_t cpu_ns, uint64_t took_ns)
+static void record_codec_result(struct nc_stream *stream, struct nc_amst_object *object,
+                                int content_class, int rung, size_t size, size_t coded,
+                                uint64_t cpu_ns, uint64_t took_ns)
 {
     struct nc_hde_chooser *chooser = &stream->link->chooser;
     struct nc_hde_known *known;
@@ -286,10 +288,10 @@ static void learn(struct nc_stream *stream, struct nc_amst_object *object, int c
 }
 
 /* Compress the data in `coded`, or else the content, if that makes it smaller. */
-static void take_codec(struct nc_stream *stream, struct nc_amst_object *object,
-                       const uint8_t *content, size_t size, struct nc_coded *coded)
+static void try_compress(struct nc_stream *stream, struct nc_amst_object *object,
+                         const uint8_t *content, size_t size, struct nc_coded *coded)
 {
-    struct nc_desk *desk = &stream->thread->desk;
+    struct nc_scratch *scratch = &stream->thread->scratch;
     size_t head = coded->flags != 0 ? NC_FRAME_DELTA_BYTES : 0;
     const uint8_t *input = coded->data != NULL ? coded->data + head : content;
     size_t input_size = coded->data != NULL ? coded->size - head : size;
@@ -306,25 +308,25 @@ static void take_codec(struct nc_stream *stream, struct nc_amst_object *object,
     if (input_size < MIN_CODEC_INPUT_BYTES)
         return;
     if (adaptive) {
-        rung = choose(stream, object, input, input_size, began, &class);
+        rung = choose_rung(stream, object, input, input_size, began, &class);
         id = nc_hde_codec(rung);
         level = nc_hde_level(rung);
     }
     if (id == NC_CODEC_RAW || (stream->link->options.codecs & 1u << id) == 0)
         return;
-    area = nc_desk_work(desk, NC_WORK_CODED);
-    if (area == NULL || nc_desk_codec(desk) == NULL)
+    area = nc_scratch_buffer(scratch, NC_WORK_CODED);
+    if (area == NULL || nc_scratch_codec(scratch) == NULL)
         return;
     began = nc_now_ns();
     cpu = nc_cpu_ns();
-    if (nc_codec_encode(desk->codec, id, level, input, input_size, area + head,
+    if (nc_codec_encode(scratch->codec, id, level, input, input_size, area + head,
                         MAX_CODED_BYTES(input_size), &out, NULL) != NC_ERR_OK)
         out = 0;
     cpu = nc_cpu_ns() - cpu;
     if (adaptive)
-        learn(stream, object, class, rung, input_size, out > 0 ? out : input_size, cpu,
-              nc_now_ns() - began);
-    budget_take(stream->link->engine, cpu);
+        record_codec_result(stream, object, class, rung, input_size, out > 0 ? out : input_size,
+                            cpu, nc_now_ns() - began);
+    charge_cpu_budget(stream->link->engine, cpu);
     (void)pthread_mutex_lock(&stream->link->lock);
     nc_encode_charge(object, NC_AMST_STAGE_ENCODE, cpu);
     (void)pthread_mutex_unlock(&stream->link->lock);
@@ -358,11 +360,11 @@ void nc_encode(struct nc_stream *stream, struct nc_flight *flight, const uint8_t
         return;
     if (delta) {
         cpu = nc_cpu_ns();
-        take_delta(&stream->thread->desk, object, flight->offset, content, size, ret_coded);
+        try_delta(&stream->thread->scratch, object, flight->offset, content, size, ret_coded);
         delta_ns = nc_cpu_ns() - cpu;
-        budget_take(link->engine, delta_ns);
+        charge_cpu_budget(link->engine, delta_ns);
     }
-    take_codec(stream, object, content, size, ret_coded);
+    try_compress(stream, object, content, size, ret_coded);
     (void)pthread_mutex_lock(&link->lock);
     nc_encode_charge(object, NC_AMST_STAGE_DELTA, delta_ns);
     object->coded.chunks[ret_coded->codec]++;

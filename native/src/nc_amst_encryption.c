@@ -15,8 +15,8 @@
 
 /* --- Keys --- */
 
-static int open_key(const struct nc_stream *stream, bool sending, uint32_t epoch,
-                    struct nc_aead **ret_aead, struct nc_err *err)
+static int derive_cipher(const struct nc_stream *stream, bool sending, uint32_t epoch,
+                         struct nc_aead **ret_aead, struct nc_err *err)
 {
     const struct nc_amst_link_options *options = &stream->link->options;
     int direction = (options->initiator != 0) == sending ? 0 : 1;
@@ -30,13 +30,13 @@ static int open_key(const struct nc_stream *stream, bool sending, uint32_t epoch
     return code;
 }
 
-int nc_stream_keys(struct nc_stream *stream, struct nc_err *err)
+int nc_stream_init_keys(struct nc_stream *stream, struct nc_err *err)
 {
-    int code = open_key(stream, true, 0, &stream->sending.aead, err);
+    int code = derive_cipher(stream, true, 0, &stream->sending.aead, err);
 
     if (code != NC_ERR_OK)
         return code;
-    return open_key(stream, false, 0, &stream->receiving.aead, err);
+    return derive_cipher(stream, false, 0, &stream->receiving.aead, err);
 }
 
 /* Rotate the sending key at its frame or byte limit, both far below AES-GCM's. */
@@ -48,7 +48,7 @@ static int rekey(struct nc_stream *stream, struct nc_err *err)
     if (stream->sending.sequence < NC_FRAME_EPOCH_FRAMES &&
         stream->sending.bytes < NC_FRAME_EPOCH_BYTES)
         return NC_ERR_OK;
-    code = open_key(stream, true, stream->sending.epoch + 1, &aead, err);
+    code = derive_cipher(stream, true, stream->sending.epoch + 1, &aead, err);
     if (code != NC_ERR_OK)
         return code;
     nc_aead_close(stream->sending.aead);
@@ -80,7 +80,7 @@ int nc_stream_seal(struct nc_stream *stream, struct nc_frame *frame, uint8_t *ar
     struct nc_err err;
 
     if (encrypts && rekey(stream, &err) != NC_ERR_OK) {
-        nc_stream_break(stream, NC_ERR_SYSTEM, EIO);
+        nc_stream_close(stream, NC_ERR_SYSTEM, EIO);
         return NC_ERR_SYSTEM;
     }
     frame->stream = stream->id;
@@ -92,7 +92,7 @@ int nc_stream_seal(struct nc_stream *stream, struct nc_frame *frame, uint8_t *ar
         if (nc_aead_seal_with(sending->aead, frame->sequence, area, NC_FRAME_HEADER_BYTES, content,
                               size, tail, tail_size, payload, payload + size + tail_size,
                               NULL) != NC_ERR_OK) {
-            nc_stream_break(stream, NC_ERR_SYSTEM, EIO);
+            nc_stream_close(stream, NC_ERR_SYSTEM, EIO);
             return NC_ERR_SYSTEM;
         }
         total += NC_CRYPTO_TAG_BYTES;
@@ -132,7 +132,7 @@ int nc_stream_unseal(struct nc_stream *stream, const uint8_t *header, uint8_t *p
         return NC_ERR_OK;
     }
     if (frame->epoch != receiving->epoch) {
-        if (open_key(stream, false, frame->epoch, &next, &err) != NC_ERR_OK)
+        if (derive_cipher(stream, false, frame->epoch, &next, &err) != NC_ERR_OK)
             return NC_ERR_SYSTEM;
         aead = next;
     }
@@ -152,7 +152,7 @@ int nc_stream_unseal(struct nc_stream *stream, const uint8_t *header, uint8_t *p
 
 /* --- Handshake: proves key possession, even on an unencrypted link --- */
 
-int nc_stream_greet(struct nc_stream *stream, uint8_t type, uint8_t *ret_frame)
+int nc_stream_build_hello(struct nc_stream *stream, uint8_t type, uint8_t *ret_frame)
 {
     struct nc_frame frame = {
         .type = type, .stream = stream->id, .wire_size = NC_FRAME_HELLO_PAYLOAD_BYTES};
@@ -168,8 +168,8 @@ int nc_stream_greet(struct nc_stream *stream, uint8_t type, uint8_t *ret_frame)
                         payload + NC_FRAME_HELLO_PAYLOAD_BYTES, NULL);
 }
 
-int nc_stream_check_greeting(struct nc_stream *stream, const uint8_t *bytes, uint8_t type,
-                             struct nc_err *err)
+int nc_stream_verify_hello(struct nc_stream *stream, const uint8_t *bytes, uint8_t type,
+                           struct nc_err *err)
 {
     const uint8_t *payload = bytes + NC_FRAME_HEADER_BYTES;
     struct nc_frame frame;

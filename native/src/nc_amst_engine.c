@@ -58,7 +58,7 @@ void nc_notice_post(struct nc_amst *engine, struct nc_notice *notice, int kind, 
         (void)eventfd_write(engine->event_fd, 1);
 }
 
-static void describe(const struct nc_notice *notice, int kind, struct nc_amst_event *ret_event)
+static void fill_event(const struct nc_notice *notice, int kind, struct nc_amst_event *ret_event)
 {
     memset(ret_event, 0, sizeof *ret_event);
     ret_event->kind = kind;
@@ -103,7 +103,7 @@ size_t nc_amst_poll(struct nc_amst *engine, struct nc_amst_event *ret_events, si
             if ((notice->mask & 1u << kind) == 0)
                 continue;
             notice->mask &= ~(1u << kind);
-            describe(notice, kind, &ret_events[count++]);
+            fill_event(notice, kind, &ret_events[count++]);
             /* This is the stream's final event: nothing else references it. */
             if (kind == NC_AMST_STREAM_LOST || kind == NC_AMST_STREAM_CLOSED) {
                 notice->mask = 0;
@@ -250,7 +250,7 @@ void nc_amst_close(struct nc_amst *engine)
     }
     /* All threads have stopped. Draining the events frees closed streams; links and objects
      * follow. */
-    nc_arrival_clear(engine);
+    nc_arrival_free_all(engine);
     if (engine->event_fd >= 0) {
         struct nc_amst_event events[MAX_EVENTS];
 
@@ -266,8 +266,8 @@ void nc_amst_close(struct nc_amst *engine)
     for (uint32_t i = 0; i < engine->thread_count; i++) {
         struct nc_thread *thread = &engine->threads[i];
 
-        nc_desk_clear(&thread->desk);
-        nc_desk_clear(&engine->writers[i].desk);
+        nc_scratch_free(&thread->scratch);
+        nc_scratch_free(&engine->writers[i].scratch);
         while (thread->spares > 0)
             (void)munmap(thread->spare[--thread->spares], NC_SLAB_BYTES);
         if (thread->epoll_fd >= 0)

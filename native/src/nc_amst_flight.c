@@ -23,7 +23,7 @@ void nc_flight_end(struct nc_stream *stream, struct nc_flight *flight)
     nc_object_release(object);
 }
 
-bool nc_flight_wanted(struct nc_stream *stream, struct nc_flight *flight)
+bool nc_flight_keep_or_drop(struct nc_stream *stream, struct nc_flight *flight)
 {
     if (!flight->object->aborted)
         return true;
@@ -31,10 +31,10 @@ bool nc_flight_wanted(struct nc_stream *stream, struct nc_flight *flight)
     return false;
 }
 
-void nc_flight_built(struct nc_stream *stream, struct nc_flight *flight)
+void nc_flight_mark_built(struct nc_stream *stream, struct nc_flight *flight)
 {
     flight->building = false;
-    (void)nc_flight_wanted(stream, flight);
+    (void)nc_flight_keep_or_drop(stream, flight);
 }
 
 static struct nc_flight *find_flight(struct nc_stream *stream, const struct nc_frame_ack *ack)
@@ -47,7 +47,7 @@ static struct nc_flight *find_flight(struct nc_stream *stream, const struct nc_f
     return NULL;
 }
 
-static void put_back(struct nc_amst_object *object, const struct nc_flight *flight)
+static void requeue_chunks(struct nc_amst_object *object, const struct nc_flight *flight)
 {
     for (uint64_t i = flight->first; i < flight->first + flight->count; i++) {
         if (nc_bit(object->done, i))
@@ -59,7 +59,7 @@ static void put_back(struct nc_amst_object *object, const struct nc_flight *flig
 }
 
 /* Requeue a chunk to be sent whole after the receiver rejected its delta. */
-static void refuse_base(const struct nc_flight *flight)
+static void handle_base_mismatch(const struct nc_flight *flight)
 {
     struct nc_amst_object *object = flight->object;
 
@@ -69,12 +69,12 @@ static void refuse_base(const struct nc_flight *flight)
     } else {
         object->coded.refused_bases++;
         nc_bit_set(object->whole, flight->first);
-        put_back(object, flight);
+        requeue_chunks(object, flight);
     }
 }
 
 /* Account for a flight that the peer has acknowledged. */
-static void arrived(struct nc_stream *stream, struct nc_flight *flight, uint64_t now_ns)
+static void record_delivery(struct nc_stream *stream, struct nc_flight *flight, uint64_t now_ns)
 {
     struct nc_amst_link *link = stream->link;
     struct nc_amst_object *object = flight->object;
@@ -89,7 +89,7 @@ static void arrived(struct nc_stream *stream, struct nc_flight *flight, uint64_t
         stream->sent_bytes += flight->bytes;
         link->info.sent_bytes += flight->bytes;
         nc_object_chunks_done(object, flight->first, 1, flight->bytes);
-        nc_encode_acknowledged(link, flight, now_ns);
+        nc_encode_record_ack(link, flight, now_ns);
         break;
     case NC_FRAME_ZERO:
         object->info.zero_bytes += flight->bytes;
@@ -102,7 +102,7 @@ static void arrived(struct nc_stream *stream, struct nc_flight *flight, uint64_t
         break;
     default:
         object->pipe->end_acked = true;
-        nc_pipe_read_ack(object);
+        nc_pipe_update_progress(object);
         break;
     }
 }
@@ -124,7 +124,7 @@ void nc_link_acknowledge(struct nc_stream *stream, const struct nc_frame_ack *ac
         } else if (object->pipe != NULL && ack->offset > object->pipe->read &&
                    ack->offset <= object->pipe->next) {
             object->pipe->read = ack->offset;
-            nc_pipe_read_ack(object);
+            nc_pipe_update_progress(object);
             nc_pipe_wake(object);
         }
         return;
@@ -134,9 +134,9 @@ void nc_link_acknowledge(struct nc_stream *stream, const struct nc_frame_ack *ac
     if (flight == NULL)
         return;
     if (ack->kind == NC_ACK_BASE)
-        refuse_base(flight);
+        handle_base_mismatch(flight);
     else
-        arrived(stream, flight, now_ns);
+        record_delivery(stream, flight, now_ns);
     /* Most streams cannot take the next segment: wake them only if the window was full. */
     if (flight->frame == NC_FRAME_SEGMENT &&
         link->in_flight + link->options.max_chunk <= link->options.send_window)
@@ -161,7 +161,7 @@ void nc_flight_requeue(struct nc_stream *stream)
         } else if (flight->frame == NC_FRAME_END) {
             object->pipe->end_sent = false;
         }
-        put_back(object, flight);
+        requeue_chunks(object, flight);
         object->info.resent_bytes += flight->frame == NC_FRAME_ZERO ? 0 : flight->bytes;
         link->info.resent_bytes += flight->frame == NC_FRAME_ZERO ? 0 : flight->bytes;
         nc_flight_end(stream, flight);

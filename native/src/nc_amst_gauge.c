@@ -15,7 +15,7 @@
 #define HELD_SHARE 0.2
 
 /* Return a bitmask of the threads that serve the link's streams. */
-static uint32_t threads_of(const struct nc_amst_link *link)
+static uint32_t link_thread_mask(const struct nc_amst_link *link)
 {
     uint32_t threads = 0;
 
@@ -26,7 +26,7 @@ static uint32_t threads_of(const struct nc_amst_link *link)
 }
 
 /* Return the number of cores available to encode for the link. */
-static double cores_of(const struct nc_amst_link *link, uint32_t threads)
+static double encoder_cores(const struct nc_amst_link *link, uint32_t threads)
 {
     double cores = __builtin_popcount(threads);
     double most = link->engine->encode_cpu / 100.0;
@@ -34,7 +34,7 @@ static double cores_of(const struct nc_amst_link *link, uint32_t threads)
     return most > 0 && cores > most ? most : cores;
 }
 
-static bool tcp_info_of(const struct nc_stream *stream, struct tcp_info *ret_info)
+static bool read_tcp_info(const struct nc_stream *stream, struct tcp_info *ret_info)
 {
     socklen_t size = sizeof *ret_info;
 
@@ -44,7 +44,7 @@ static bool tcp_info_of(const struct nc_stream *stream, struct tcp_info *ret_inf
 }
 
 /* Estimate the link rate from TCP_INFO. Needs queued data, or it would measure round trips. */
-static void glimpse(struct nc_amst_link *link)
+static void estimate_link_rate(struct nc_amst_link *link)
 {
     uint64_t wire = 0;
     uint64_t busy_us = 0;
@@ -54,7 +54,7 @@ static void glimpse(struct nc_amst_link *link)
          stream = stream->next_in_link) {
         struct tcp_info info;
 
-        if (!tcp_info_of(stream, &info))
+        if (!read_tcp_info(stream, &info))
             return;
         wire += info.tcpi_bytes_acked;
         busy_us = info.tcpi_busy_time > busy_us ? info.tcpi_busy_time : busy_us;
@@ -64,19 +64,19 @@ static void glimpse(struct nc_amst_link *link)
         nc_hde_glimpse(&link->chooser, (double)wire, (double)busy_us * 1e3);
 }
 
-void nc_encode_foresee(struct nc_amst_link *link)
+void nc_encode_seed_estimates(struct nc_amst_link *link)
 {
     struct nc_hde_chooser *chooser = &link->chooser;
 
     if (chooser->windows == 0)
-        chooser->cores = cores_of(link, threads_of(link));
+        chooser->cores = encoder_cores(link, link_thread_mask(link));
     if (!chooser->link_known && chooser->windows < ESTIMATE_WINDOWS)
-        glimpse(link);
+        estimate_link_rate(link);
 }
 
 /* Return the streams' highest kernel delivery rate, in bytes per nanosecond. It is valid even after
  * a queue drains, because the kernel measures only while data is in flight. */
-static double burst_of(const struct nc_amst_link *link)
+static double peak_delivery_rate(const struct nc_amst_link *link)
 {
     uint64_t most = 0;
     unsigned waiting = 0;
@@ -85,7 +85,7 @@ static double burst_of(const struct nc_amst_link *link)
          stream = stream->next_in_link) {
         struct tcp_info info;
 
-        if (!tcp_info_of(stream, &info))
+        if (!read_tcp_info(stream, &info))
             continue;
         if (info.tcpi_notsent_bytes > 0)
             waiting++;
@@ -104,7 +104,7 @@ static double burst_of(const struct nc_amst_link *link)
     return (double)most * 1e-9;
 }
 
-static void close_window(struct nc_amst_link *link, uint64_t now_ns)
+static void report_window(struct nc_amst_link *link, uint64_t now_ns)
 {
     struct nc_link_window *window = &link->window;
     struct nc_amst *engine = link->engine;
@@ -114,7 +114,7 @@ static void close_window(struct nc_amst_link *link, uint64_t now_ns)
                                  .wire = (double)window->wire,
                                  .content = (double)window->content,
                                  .now_ns = now_ns};
-    uint32_t serving = threads_of(link);
+    uint32_t serving = link_thread_mask(link);
     double idle = 0;
 
     for (uint32_t i = 0; i < engine->thread_count; i++) {
@@ -125,11 +125,11 @@ static void close_window(struct nc_amst_link *link, uint64_t now_ns)
         window->idle_ns[i] = total;
     }
     if (serving != 0 && window->from_ns != 0) {
-        seen.cores = cores_of(link, serving);
+        seen.cores = encoder_cores(link, serving);
         seen.idle = idle / __builtin_popcount(serving);
         seen.held = (double)(held_ns - window->held_ns) > HELD_SHARE * ns * link->stream_count;
         if (seen.idle < NC_HDE_BUSY_IDLE)
-            seen.burst = burst_of(link);
+            seen.burst = peak_delivery_rate(link);
         nc_hde_observe(&link->chooser, &seen);
     }
     window->held_ns = held_ns;
@@ -138,8 +138,8 @@ static void close_window(struct nc_amst_link *link, uint64_t now_ns)
     window->chunks = 0;
 }
 
-void nc_encode_acknowledged(struct nc_amst_link *link, const struct nc_flight *flight,
-                            uint64_t now_ns)
+void nc_encode_record_ack(struct nc_amst_link *link, const struct nc_flight *flight,
+                          uint64_t now_ns)
 {
     struct nc_link_window *window = &link->window;
 
@@ -149,5 +149,5 @@ void nc_encode_acknowledged(struct nc_amst_link *link, const struct nc_flight *f
     if (now_ns - window->from_ns >= MAX_WINDOW_NS ||
         (now_ns - window->from_ns >= nc_hde_window_ns(&link->chooser) &&
          window->chunks >= WINDOW_CHUNKS))
-        close_window(link, now_ns);
+        report_window(link, now_ns);
 }

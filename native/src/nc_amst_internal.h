@@ -68,8 +68,8 @@ struct nc_work {
 
 /* --- Streams --- */
 
-#define NC_ACKS_FRAME (NC_FRAME_MAX_CONTROL / NC_FRAME_ACK_BYTES - 1)
-#define NC_ACKS_HELD 1024
+#define NC_MAX_ACKS_PER_FRAME (NC_FRAME_MAX_CONTROL / NC_FRAME_ACK_BYTES - 1)
+#define NC_MAX_QUEUED_ACKS 1024
 
 /* An outgoing frame: header, content and trailer, possibly in separate buffers. */
 struct nc_outgoing {
@@ -77,7 +77,7 @@ struct nc_outgoing {
     struct iovec part[3];
     int parts;
     uint8_t *slab;
-    struct nc_amst_object *lender; /* referenced while its memory is being sent */
+    struct nc_amst_object *pinned_object; /* referenced while its memory is being sent */
     uint8_t small[NC_FRAME_HEADER_BYTES + NC_FRAME_MAX_CONTROL + NC_CRYPTO_TAG_BYTES];
 };
 
@@ -92,7 +92,7 @@ struct nc_arrival {
     unsigned size_class;
     uint8_t payload[];
 };
-#define NC_ARRIVAL_ROOMS 11
+#define NC_ARRIVAL_SIZE_CLASSES 11
 
 struct nc_incoming {
     uint8_t header[NC_FRAME_HEADER_BYTES];
@@ -134,13 +134,13 @@ struct nc_stream {
     bool full;        /* reading is paused: see nc_stream_full */
     bool blocked;     /* wait for the socket, or a slot, before sending */
     uint32_t watched; /* current epoll event mask */
-    bool said_bye;
-    bool heard_bye;
+    bool bye_sent;
+    bool bye_received;
     bool broken;
-    uint64_t deadline_ns; /* of the handshake; 0: none */
-    uint64_t look_ns;     /* next liveness check; 0: nothing sent since the last */
-    uint64_t silent_ns;   /* when the peer stopped responding; 0: responsive */
-    uint64_t wake_ns;     /* when to poll for work again; 0: never */
+    uint64_t deadline_ns;       /* of the handshake; 0: none */
+    uint64_t liveness_check_ns; /* next liveness check; 0: nothing sent since the last */
+    uint64_t silent_ns;         /* when the peer stopped responding; 0: responsive */
+    uint64_t wake_ns;           /* when to poll for work again; 0: never */
     struct nc_outgoing out;
     struct nc_incoming in;
     struct nc_direction sending;
@@ -158,7 +158,7 @@ struct nc_stream {
     char lost_why[NC_AMST_WHY_BYTES]; /* the first reason recorded */
     struct nc_flight *first_flight;   /* oldest first */
     struct nc_flight *last_flight;
-    struct nc_frame_ack acks[NC_ACKS_HELD];
+    struct nc_frame_ack acks[NC_MAX_QUEUED_ACKS];
     size_t ack_count;
     size_t unanswered; /* arrivals not yet acknowledged */
     uint64_t in_flight_bytes;
@@ -178,7 +178,7 @@ struct nc_stream {
 enum nc_idle { NC_IDLE_EMPTY, NC_IDLE_LIMITED, NC_IDLE_WINDOW };
 
 /* Replay window for stream IDs: several times the maximum streams per link. */
-#define NC_STREAM_IDS 1024
+#define NC_REPLAY_WINDOW_IDS 1024
 
 /* Data acknowledged since the last report to the codec chooser. */
 struct nc_link_window {
@@ -199,9 +199,9 @@ struct nc_amst_link {
     uint32_t seed;
     struct nc_stream *streams;
     unsigned stream_count;
-    uint32_t last_stream;             /* acceptor: the highest authenticated stream ID */
-    uint64_t ids[NC_STREAM_IDS / 64]; /* acceptor: bitmap of recently used IDs */
-    struct nc_amst_object *outgoing;  /* by class, then round-robin */
+    uint32_t last_stream;                    /* acceptor: the highest authenticated stream ID */
+    uint64_t ids[NC_REPLAY_WINDOW_IDS / 64]; /* acceptor: bitmap of recently used IDs */
+    struct nc_amst_object *outgoing;         /* by class, then round-robin */
     struct nc_amst_object *incoming;
     struct nc_stream *idle_first;
     struct nc_stream *idle_last;
@@ -226,7 +226,7 @@ struct nc_amst_link {
 
 /* Per-thread codec state and scratch buffers. */
 enum nc_work_area { NC_WORK_CONTENT, NC_WORK_BASE, NC_WORK_DELTA, NC_WORK_CODED, NC_WORKS };
-struct nc_desk {
+struct nc_scratch {
     struct nc_codec *codec;
     uint8_t *work[NC_WORKS]; /* allocated on first use */
 };
@@ -236,7 +236,7 @@ struct nc_writer {
     struct nc_amst *engine;
     pthread_t thread;
     bool started;
-    struct nc_desk desk;
+    struct nc_scratch scratch;
 };
 
 struct nc_thread {
@@ -256,10 +256,10 @@ struct nc_thread {
     struct nc_stream *ready_first;
     struct nc_stream *ready_last;
     uint64_t next_timer_ns;
-    bool restless; /* it kicked one of its own streams, so must not sleep */
+    bool skip_sleep; /* it kicked one of its own streams, so must not sleep */
     uint8_t *spare[8];
     unsigned spares;
-    struct nc_desk desk;
+    struct nc_scratch scratch;
     _Atomic uint64_t idle_ns; /* total time waiting in epoll */
 };
 
@@ -273,8 +273,8 @@ struct nc_amst {
     struct nc_arrival *first_arrival; /* the write queue */
     struct nc_arrival *last_arrival;
     pthread_cond_t arrived;
-    struct nc_arrival *spares[NC_ARRIVAL_ROOMS];
-    unsigned spare_count[NC_ARRIVAL_ROOMS];
+    struct nc_arrival *spares[NC_ARRIVAL_SIZE_CLASSES];
+    unsigned spare_count[NC_ARRIVAL_SIZE_CLASSES];
     _Atomic bool closing;
     _Atomic unsigned next_thread;
     uint32_t thread_count;
@@ -295,31 +295,32 @@ void *nc_thread_run(void *thread);
     ((NC_FRAME_HEADER_BYTES + NC_FRAME_MAX_CHUNK + NC_FRAME_CHECKSUM_BYTES + NC_CRYPTO_TAG_BYTES + \
       4095u) &                                                                                     \
      ~4095u)
-uint8_t *nc_slab_take(struct nc_thread *thread); /* NULL: no memory */
-void nc_slab_give(struct nc_thread *thread, uint8_t *slab);
-uint8_t *nc_desk_work(struct nc_desk *desk, enum nc_work_area area); /* NULL: no memory */
-struct nc_codec *nc_desk_codec(struct nc_desk *desk);                /* likewise */
-void nc_desk_clear(struct nc_desk *desk);
+uint8_t *nc_slab_alloc(struct nc_thread *thread); /* NULL: no memory */
+void nc_slab_free(struct nc_thread *thread, uint8_t *slab);
+uint8_t *nc_scratch_buffer(struct nc_scratch *scratch,
+                           enum nc_work_area area);            /* NULL: no memory */
+struct nc_codec *nc_scratch_codec(struct nc_scratch *scratch); /* likewise */
+void nc_scratch_free(struct nc_scratch *scratch);
 struct nc_thread *nc_thread_choose(struct nc_amst *engine); /* with the fewest streams */
 void nc_thread_wake(struct nc_thread *thread);
-void nc_thread_ready(struct nc_stream *stream); /* own thread only */
-void nc_thread_timer(struct nc_thread *thread, uint64_t at_ns);
+void nc_thread_mark_ready(struct nc_stream *stream); /* own thread only */
+void nc_thread_set_timer(struct nc_thread *thread, uint64_t at_ns);
 
 /* --- Links; call with the link lock held --- */
 /* Schedule the stream on its thread. */
 void nc_link_kick(struct nc_stream *stream);
 /* Make the stream's thread close it. `why` may be empty if the code suffices. */
 void nc_link_kill(struct nc_stream *stream, int code, const char *why);
-struct nc_stream *nc_link_stream(struct nc_amst_link *link, uint32_t id); /* NULL: not found */
+struct nc_stream *nc_link_find_stream(struct nc_amst_link *link, uint32_t id); /* NULL: not found */
 void nc_link_wake(struct nc_amst_link *link, unsigned count);
-void nc_link_idle(struct nc_stream *stream, enum nc_idle why, uint64_t now_ns);
-void nc_link_not_idle(struct nc_stream *stream, uint64_t now_ns);
+void nc_link_mark_idle(struct nc_stream *stream, enum nc_idle why, uint64_t now_ns);
+void nc_link_mark_busy(struct nc_stream *stream, uint64_t now_ns);
 void nc_flight_charge(struct nc_stream *stream, struct nc_flight *flight);
 /* Correct the flight's charges to its actual `wire` size. The initial charge is estimated from
  * recent savings: charging the full size would stall other encoders under a rate limit. */
 void nc_flight_shrink(struct nc_stream *stream, struct nc_flight *flight, uint64_t wire);
 /* Record an encoded chunk's size, update the savings estimate and correct the charges. */
-void nc_flight_built_as(struct nc_stream *stream, struct nc_flight *flight, uint64_t wire);
+void nc_flight_set_wire_size(struct nc_stream *stream, struct nc_flight *flight, uint64_t wire);
 /* Unlink and free a flight and its segment. This may release the object's last reference. */
 void nc_flight_end(struct nc_stream *stream, struct nc_flight *flight);
 /* Requeue all of a stream's flights for retransmission. */
@@ -327,15 +328,15 @@ void nc_flight_requeue(struct nc_stream *stream);
 void nc_link_acknowledge(struct nc_stream *stream, const struct nc_frame_ack *ack, uint64_t now_ns);
 
 /* Return whether the stream is among those selected to carry content. */
-bool nc_pace_sends(const struct nc_stream *stream);
+bool nc_pace_is_sender(const struct nc_stream *stream);
 /* Divide the pacing rate among the link's current streams. */
-void nc_pace_share(struct nc_amst_link *link);
+void nc_pace_rebalance(struct nc_amst_link *link);
 /* Charge the bytes sent since the last call to the link's pacing bucket. */
 void nc_pace_charge(struct nc_stream *stream);
-void nc_pace_begin(struct nc_amst_link *link);
+void nc_pace_init(struct nc_amst_link *link);
 
 /* Remove a closed stream and requeue its flights. Call unlocked; invalidates the stream. */
-void nc_link_stream_gone(struct nc_stream *stream);
+void nc_link_remove_stream(struct nc_stream *stream);
 /* Free the link's remaining objects after all threads have stopped. */
 void nc_link_drop_objects(struct nc_amst_link *link);
 
@@ -346,7 +347,7 @@ enum nc_idle nc_schedule(struct nc_stream *stream, uint64_t now_ns, struct nc_wo
 
 /* --- Streams; own thread only --- */
 void nc_stream_start(struct nc_stream *stream);
-void nc_stream_break(struct nc_stream *stream, int code, int os_errno);
+void nc_stream_close(struct nc_stream *stream, int code, int os_errno);
 void nc_stream_transmit(struct nc_stream *stream);
 /* Return whether reading must pause, and store that in stream->full. Bounds the pending acks and
  * writes, which cannot be dropped. The thread that frees space kicks the stream. */
@@ -354,16 +355,16 @@ bool nc_stream_full(struct nc_stream *stream);
 void nc_stream_receive(struct nc_stream *stream);
 void nc_stream_free(struct nc_stream *stream);
 /* Handle the frame in stream->in.frame. May overwrite the payload. */
-int nc_stream_take(struct nc_stream *stream, const uint8_t *header, uint8_t *payload);
-int nc_stream_expect(struct nc_stream *stream);
+int nc_stream_handle_frame(struct nc_stream *stream, const uint8_t *header, uint8_t *payload);
+int nc_stream_parse_header(struct nc_stream *stream);
 bool nc_stream_next_frame(struct nc_stream *stream);
 /* Return the buffer for the next frame (a slab or an RDMA slot), or NULL. */
-uint8_t *nc_stream_area(struct nc_stream *stream);
-void nc_stream_area_back(struct nc_stream *stream);
-int nc_stream_greet(struct nc_stream *stream, uint8_t type, uint8_t *ret_frame);
-int nc_stream_check_greeting(struct nc_stream *stream, const uint8_t *bytes, uint8_t type,
-                             struct nc_err *err);
-int nc_stream_keys(struct nc_stream *stream, struct nc_err *err);
+uint8_t *nc_stream_get_buffer(struct nc_stream *stream);
+void nc_stream_release_buffer(struct nc_stream *stream);
+int nc_stream_build_hello(struct nc_stream *stream, uint8_t type, uint8_t *ret_frame);
+int nc_stream_verify_hello(struct nc_stream *stream, const uint8_t *bytes, uint8_t type,
+                           struct nc_err *err);
+int nc_stream_init_keys(struct nc_stream *stream, struct nc_err *err);
 /* Return whether frames of this type are encrypted on the link. */
 bool nc_stream_encrypts(const struct nc_stream *stream, const struct nc_frame *frame);
 
@@ -376,15 +377,15 @@ int nc_tcp_prepare(int fd, struct nc_err *err);
 #define NC_TCP_LOWAT_BYTES (256u * 1024)
 /* Set the kernel pacing rate in bytes/s (0: unlimited) and the unsent low-water mark. */
 void nc_tcp_pace(int fd, uint64_t rate, uint32_t lowat);
-bool nc_tcp_roomy(const struct nc_stream *stream);
+bool nc_tcp_can_send(const struct nc_stream *stream);
 /* Close the stream if its peer has stopped responding. */
-void nc_tcp_look(struct nc_stream *stream, uint64_t now_ns);
+void nc_tcp_check_liveness(struct nc_stream *stream, uint64_t now_ns);
 struct tcp_info;
 /* Return whether the peer has left data or probes unacknowledged for too long. *silent_ns carries
  * state between calls and starts at 0. */
 bool nc_tcp_is_dead(const struct tcp_info *info, uint64_t now_ns, uint64_t *silent_ns);
 
-bool nc_amst_rdma_roomy(struct nc_stream *stream);
+bool nc_amst_rdma_acquire_slot(struct nc_stream *stream);
 int nc_amst_rdma_send(struct nc_stream *stream);
 void nc_amst_rdma_receive(struct nc_stream *stream);
 
@@ -411,9 +412,9 @@ int nc_stream_seal(struct nc_stream *stream, struct nc_frame *frame, uint8_t *ar
 int nc_stream_unseal(struct nc_stream *stream, const uint8_t *header, uint8_t *payload);
 /* Return true, or end the flight and return false if its object was aborted. Call before sealing,
  * since a sealed frame must be sent. Link lock held. */
-bool nc_flight_wanted(struct nc_stream *stream, struct nc_flight *flight);
+bool nc_flight_keep_or_drop(struct nc_stream *stream, struct nc_flight *flight);
 /* Mark the flight as built, so that an abort or ack may end it. Link lock held. */
-void nc_flight_built(struct nc_stream *stream, struct nc_flight *flight);
+void nc_flight_mark_built(struct nc_stream *stream, struct nc_flight *flight);
 bool nc_stream_build_chunk(struct nc_stream *stream, struct nc_flight *flight);
 
 /* --- Encoding; own thread only --- */
@@ -431,10 +432,10 @@ void nc_encode(struct nc_stream *stream, struct nc_flight *flight, const uint8_t
 /* Add `ns` of CPU time to the object's total for `stage`. Link lock held. */
 void nc_encode_charge(struct nc_amst_object *object, enum nc_amst_stage stage, uint64_t ns);
 /* Give the codec chooser initial estimates before its first windows. Link lock held. */
-void nc_encode_foresee(struct nc_amst_link *link);
+void nc_encode_seed_estimates(struct nc_amst_link *link);
 /* Add an acknowledged flight to the measurement window. Link lock held. */
-void nc_encode_acknowledged(struct nc_amst_link *link, const struct nc_flight *flight,
-                            uint64_t now_ns);
+void nc_encode_record_ack(struct nc_amst_link *link, const struct nc_flight *flight,
+                          uint64_t now_ns);
 
 /* The decompressed payload of a DATA frame. */
 struct nc_decoded {
@@ -445,31 +446,31 @@ struct nc_decoded {
     uint64_t cpu_ns;
 };
 /* Decompress a chunk with one of `codecs`, and verify its checksum unless it is a delta. */
-int nc_decode(struct nc_desk *desk, unsigned codecs, const struct nc_frame *frame,
+int nc_decode(struct nc_scratch *scratch, unsigned codecs, const struct nc_frame *frame,
               const uint8_t *payload, struct nc_decoded *ret_decoded, struct nc_err *err);
 /* Apply a delta to the object's base in a scratch buffer, and verify the result. Returns
  * NC_ERR_NOT_FOUND if the base differs. Call unlocked. */
-int nc_decode_delta(struct nc_desk *desk, const struct nc_amst_object *object,
+int nc_decode_delta(struct nc_scratch *scratch, const struct nc_amst_object *object,
                     const struct nc_frame *frame, struct nc_decoded *decoded, struct nc_err *err);
 
 /* --- Receiving --- */
 /* Take the DATA or ZERO frame in stream->in; this thread or a writer writes and acks it. */
 void nc_receive(struct nc_stream *stream, const uint8_t *payload);
 /* Write an arrival to its target and acknowledge it. Call unlocked. */
-void nc_receive_write(struct nc_arrival *arrival, struct nc_desk *desk);
+void nc_receive_write(struct nc_arrival *arrival, struct nc_scratch *scratch);
 /* Reject an aborted object's arrivals that are not yet being written. Link lock held. */
-void nc_receive_forget(struct nc_amst_object *object);
+void nc_receive_cancel(struct nc_amst_object *object);
 
 /* --- Arrivals --- */
 /* Allocate an arrival for `size` payload bytes; NULL if out of memory. */
-struct nc_arrival *nc_arrival_take(struct nc_amst *engine, size_t size);
-void nc_arrival_give(struct nc_amst *engine, struct nc_arrival *arrival);
+struct nc_arrival *nc_arrival_alloc(struct nc_amst *engine, size_t size);
+void nc_arrival_free(struct nc_amst *engine, struct nc_arrival *arrival);
 /* Queue an arrival for a writer thread. */
 void nc_arrival_queue(struct nc_amst *engine, struct nc_arrival *arrival);
 /* Remove the object's arrivals from the write queue and return them as a list. */
-struct nc_arrival *nc_arrival_take_back(const struct nc_amst_object *object);
+struct nc_arrival *nc_arrival_dequeue_object(const struct nc_amst_object *object);
 /* Free all queued and pooled arrivals after all threads have stopped. */
-void nc_arrival_clear(struct nc_amst *engine);
+void nc_arrival_free_all(struct nc_amst *engine);
 void *nc_writer_run(void *writer);
 /* Return the frame's object, or reject the frame and return NULL. */
 struct nc_amst_object *nc_object_of_frame(struct nc_stream *stream, const struct nc_frame *frame);
@@ -480,15 +481,15 @@ void nc_ack_queue(struct nc_stream *stream, int kind, const struct nc_frame *fra
 /* --- Pipes --- */
 void nc_segment_free(struct nc_amst *engine, struct nc_segment *segment); /* takes NULL */
 /* Return whether the stream may carry a pipe's next segment. Link lock held. */
-bool nc_pipe_sends(const struct nc_stream *stream);
+bool nc_pipe_may_send(const struct nc_stream *stream);
 /* Wake an idle stream that may send the pipe's data. Link lock held. */
 void nc_pipe_wake(const struct nc_amst_object *object);
 struct nc_segment *nc_pipe_read(struct nc_amst_object *object, struct nc_stream *stream);
 /* Write the received segments that are in order. Link lock held, but released for writes. */
 void nc_pipe_pump(struct nc_amst_object *object);
-void nc_pipe_event(struct nc_amst_object *object);         /* home thread */
-void nc_pipe_acknowledge_again(struct nc_amst_link *link); /* link's lock held */
-void nc_pipe_read_ack(struct nc_amst_object *object);      /* link's lock held */
+void nc_pipe_handle_event(struct nc_amst_object *object);    /* home thread */
+void nc_pipe_resend_acks(struct nc_amst_link *link);         /* link's lock held */
+void nc_pipe_update_progress(struct nc_amst_object *object); /* link's lock held */
 void nc_pipe_close(struct nc_amst_object *object);
 int nc_pipe_wait(struct nc_amst_object *object, uint32_t events); /* link's lock held */
 

@@ -37,7 +37,7 @@ int nc_amst_link_open(struct nc_amst *engine, const struct nc_amst_link_options 
     link->notice.subject = NC_SUBJECT_LINK;
     link->engine = engine;
     link->options = *options;
-    nc_pace_begin(link);
+    nc_pace_init(link);
     nc_hde_open(&link->chooser, 1u << NC_HDE_RAW, (double)options->link_bps);
     code = nc_frame_seed(options->secret, options->context, &link->seed, err);
     if (code != NC_ERR_OK) {
@@ -74,7 +74,7 @@ static struct nc_stream *new_stream(struct nc_amst_link *link, int fd, uint32_t 
     stream->state = NC_AMST_STREAM_GREETING;
     stream->deadline_ns = nc_now_ns() + HANDSHAKE_TIMEOUT_NS;
     atomic_store(&stream->lowat, NC_TCP_LOWAT_BYTES);
-    if (nc_stream_keys(stream, err) != NC_ERR_OK) {
+    if (nc_stream_init_keys(stream, err) != NC_ERR_OK) {
         stream->fd = -1; /* the caller closes it */
         nc_stream_free(stream);
         return NULL;
@@ -84,30 +84,30 @@ static struct nc_stream *new_stream(struct nc_amst_link *link, int fd, uint32_t 
 
 /* Return whether a stream ID is unused, to reject replayed handshakes. Concurrent connections
  * arrive in any order; IDs older than the replay window count as used. Link lock held. */
-static bool id_is_fresh(const struct nc_amst_link *link, uint32_t id)
+static bool is_id_unused(const struct nc_amst_link *link, uint32_t id)
 {
     if (id > link->last_stream)
         return true;
-    if (link->last_stream - id >= NC_STREAM_IDS)
+    if (link->last_stream - id >= NC_REPLAY_WINDOW_IDS)
         return false;
-    return (link->ids[id % NC_STREAM_IDS / 64] >> id % 64 & 1) == 0;
+    return (link->ids[id % NC_REPLAY_WINDOW_IDS / 64] >> id % 64 & 1) == 0;
 }
 
-static void use_id(struct nc_amst_link *link, uint32_t id)
+static void mark_id_used(struct nc_amst_link *link, uint32_t id)
 {
     if (id > link->last_stream) {
-        if (id - link->last_stream >= NC_STREAM_IDS)
+        if (id - link->last_stream >= NC_REPLAY_WINDOW_IDS)
             memset(link->ids, 0, sizeof link->ids);
         else
             for (uint32_t between = link->last_stream + 1; between != id; between++)
-                link->ids[between % NC_STREAM_IDS / 64] &= ~(UINT64_C(1) << between % 64);
+                link->ids[between % NC_REPLAY_WINDOW_IDS / 64] &= ~(UINT64_C(1) << between % 64);
         link->last_stream = id;
     }
-    link->ids[id % NC_STREAM_IDS / 64] |= UINT64_C(1) << id % 64;
+    link->ids[id % NC_REPLAY_WINDOW_IDS / 64] |= UINT64_C(1) << id % 64;
 }
 
 /* Add an initialised stream to its link and assign it to a thread. */
-static int enlist(struct nc_stream *stream, struct nc_err *err)
+static int register_stream(struct nc_stream *stream, struct nc_err *err)
 {
     struct nc_amst_link *link = stream->link;
     struct nc_thread *thread = nc_thread_choose(link->engine);
@@ -126,11 +126,11 @@ static int enlist(struct nc_stream *stream, struct nc_err *err)
         }
     }
     if (!link->options.initiator) {
-        if (!id_is_fresh(link, stream->id)) {
+        if (!is_id_unused(link, stream->id)) {
             (void)pthread_mutex_unlock(&link->lock);
             return nc_err_set(err, NC_ERR_DENIED, 0, "stream ID %u was already used", stream->id);
         }
-        use_id(link, stream->id);
+        mark_id_used(link, stream->id);
     }
     stream->next_in_link = link->streams;
     link->streams = stream;
@@ -156,7 +156,7 @@ int nc_amst_link_dialled(struct nc_amst_link *link, int fd, uint32_t stream_id, 
         if (stream == NULL) {
             code = NC_ERR_MEMORY;
         } else {
-            code = enlist(stream, err);
+            code = register_stream(stream, err);
             if (code == NC_ERR_OK)
                 return code;
             nc_stream_free(stream);
@@ -192,9 +192,9 @@ int nc_amst_link_accepted(struct nc_amst_link *link, int fd, const uint8_t *hell
         code = NC_ERR_MEMORY;
         goto refuse;
     }
-    code = nc_stream_check_greeting(stream, hello, NC_FRAME_HELLO, err);
+    code = nc_stream_verify_hello(stream, hello, NC_FRAME_HELLO, err);
     if (code == NC_ERR_OK)
-        code = enlist(stream, err);
+        code = register_stream(stream, err);
     if (code == NC_ERR_OK)
         return code;
     nc_stream_free(stream);
@@ -217,7 +217,8 @@ int nc_amst_link_rdma(struct nc_amst_link *link, struct nc_rdma_channel *channel
     nc_rdma_channel_local(channel, &local);
     if (local.slot_bytes < needed) {
         nc_rdma_channel_close(channel);
-        return nc_err_set(err, NC_ERR_INVALID, 0, "RDMA slots of %u bytes are too small for frames of up to %u",
+        return nc_err_set(err, NC_ERR_INVALID, 0,
+                          "RDMA slots of %u bytes are too small for frames of up to %u",
                           local.slot_bytes, needed);
     }
     stream = new_stream(link, nc_rdma_channel_fd(channel), stream_id, err);
@@ -227,13 +228,13 @@ int nc_amst_link_rdma(struct nc_amst_link *link, struct nc_rdma_channel *channel
     }
     stream->channel = channel;
     stream->readable = true; /* messages may predate the epoll registration */
-    code = enlist(stream, err);
+    code = register_stream(stream, err);
     if (code != NC_ERR_OK)
         nc_stream_free(stream);
     return code;
 }
 
-struct nc_stream *nc_link_stream(struct nc_amst_link *link, uint32_t id)
+struct nc_stream *nc_link_find_stream(struct nc_amst_link *link, uint32_t id)
 {
     struct nc_stream *stream = link->streams;
 
@@ -247,12 +248,12 @@ int nc_amst_link_retire(struct nc_amst_link *link, uint32_t stream_id, struct nc
     struct nc_stream *stream;
 
     (void)pthread_mutex_lock(&link->lock);
-    stream = nc_link_stream(link, stream_id);
+    stream = nc_link_find_stream(link, stream_id);
     if (stream != NULL) {
         atomic_store(&stream->retiring, true);
         nc_link_kick(stream);
         /* Redistribute its share; a stream that was on standby may now send. */
-        nc_pace_share(link);
+        nc_pace_rebalance(link);
         nc_link_wake(link, link->senders != 0 ? link->stream_count : 0);
     }
     (void)pthread_mutex_unlock(&link->lock);
@@ -278,7 +279,7 @@ void nc_link_kick(struct nc_stream *stream)
     if (wake && !pthread_equal(pthread_self(), thread->thread))
         nc_thread_wake(thread);
     else if (wake)
-        thread->restless = true;
+        thread->skip_sleep = true;
 }
 
 void nc_link_kill(struct nc_stream *stream, int code, const char *why)
@@ -297,16 +298,16 @@ void nc_link_wake(struct nc_amst_link *link, unsigned count)
     while (count-- > 0 && link->idle_first != NULL) {
         struct nc_stream *stream = link->idle_first;
 
-        nc_link_not_idle(stream, 0);
+        nc_link_mark_busy(stream, 0);
         nc_link_kick(stream);
     }
 }
 
-void nc_link_idle(struct nc_stream *stream, enum nc_idle why, uint64_t now_ns)
+void nc_link_mark_idle(struct nc_stream *stream, enum nc_idle why, uint64_t now_ns)
 {
     struct nc_amst_link *link = stream->link;
 
-    nc_link_not_idle(stream, now_ns);
+    nc_link_mark_busy(stream, now_ns);
     stream->idle = true;
     stream->idle_why = (int)why;
     stream->idle_since_ns = now_ns;
@@ -319,7 +320,7 @@ void nc_link_idle(struct nc_stream *stream, enum nc_idle why, uint64_t now_ns)
     link->idle_last = stream;
 }
 
-void nc_link_not_idle(struct nc_stream *stream, uint64_t now_ns)
+void nc_link_mark_busy(struct nc_stream *stream, uint64_t now_ns)
 {
     struct nc_amst_link *link = stream->link;
     uint64_t elapsed_ns;
@@ -351,18 +352,18 @@ void nc_link_not_idle(struct nc_stream *stream, uint64_t now_ns)
         link->idle_last = stream->previous_idle;
 }
 
-void nc_link_stream_gone(struct nc_stream *stream)
+void nc_link_remove_stream(struct nc_stream *stream)
 {
     struct nc_amst_link *link = stream->link;
     struct nc_thread *thread = stream->thread;
     struct nc_amst *engine = link->engine;
     bool last;
 
-    nc_arrival_give(engine, stream->in.arrival);
+    nc_arrival_free(engine, stream->in.arrival);
     stream->in.arrival = NULL;
-    nc_stream_area_back(stream);
+    nc_stream_release_buffer(stream);
     (void)pthread_mutex_lock(&link->lock);
-    nc_link_not_idle(stream, 0);
+    nc_link_mark_busy(stream, 0);
     (void)pthread_mutex_lock(&thread->lock);
     for (struct nc_stream **at = &thread->kicked; *at != NULL; at = &(*at)->next_kicked) {
         if (*at == stream) {
@@ -379,13 +380,13 @@ void nc_link_stream_gone(struct nc_stream *stream)
     }
     link->info.wire_sent_bytes += atomic_load(&stream->wire_sent_bytes);
     link->info.wire_received_bytes += atomic_load(&stream->wire_received_bytes);
-    if (stream->out.lender != NULL) {
-        nc_object_release(stream->out.lender);
-        stream->out.lender = NULL;
+    if (stream->out.pinned_object != NULL) {
+        nc_object_release(stream->out.pinned_object);
+        stream->out.pinned_object = NULL;
     }
     nc_flight_requeue(stream);
-    nc_pipe_acknowledge_again(link);
-    nc_pace_share(link);
+    nc_pipe_resend_acks(link);
+    nc_pace_rebalance(link);
     nc_link_wake(link, link->stream_count);
     if (stream->channel != NULL) {
         /* Unpinning memory is slow, so do not block the other streams. */

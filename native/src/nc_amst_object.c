@@ -66,7 +66,7 @@ void nc_object_release(struct nc_amst_object *object)
         nc_notice_post(object->link->engine, &object->notice, NC_AMST_OBJECT_ENDED, NC_ERR_OK, 0);
 }
 
-static void forget_flights(struct nc_amst_object *object)
+static void drop_flights(struct nc_amst_object *object)
 {
     for (struct nc_stream *stream = object->link->streams; stream != NULL;
          stream = stream->next_in_link) {
@@ -98,8 +98,8 @@ void nc_amst_object_abort(struct nc_amst_object *object)
             at = &(*at)->next;
         if (*at == object)
             *at = object->next;
-        forget_flights(object);
-        nc_receive_forget(object);
+        drop_flights(object);
+        nc_receive_cancel(object);
         /* Make zero-copy senders copy their remaining bytes. */
         for (struct nc_stream *stream = link->streams; stream != NULL;
              stream = stream->next_in_link)
@@ -127,7 +127,7 @@ void nc_amst_object_free(struct nc_amst_object *object)
             struct nc_segment *segment = object->pipe->segments;
 
             object->pipe->segments = segment->next;
-            free(segment->room); /* the engine may be gone */
+            free(segment->buffer); /* the engine may be gone */
             free(segment);
         }
         if (object->pipe->fd >= 0)
@@ -159,9 +159,9 @@ void nc_link_drop_objects(struct nc_amst_link *link)
 /* --- Creation --- */
 
 /* Create an object, or return NULL with *err set. `have` and `leaves` describe finished chunks. */
-static struct nc_amst_object *make(struct nc_amst_link *link, enum nc_object_role role,
-                                   uint64_t size, uint32_t chunk, const uint8_t *have,
-                                   const uint32_t *leaves, struct nc_err *err)
+static struct nc_amst_object *new_object(struct nc_amst_link *link, enum nc_object_role role,
+                                         uint64_t size, uint32_t chunk, const uint8_t *have,
+                                         const uint32_t *leaves, struct nc_err *err)
 {
     struct nc_amst_object *object;
     uint64_t words;
@@ -209,7 +209,7 @@ no_memory:
     return NULL;
 }
 
-void nc_object_sort(struct nc_amst_link *link, struct nc_amst_object *object)
+void nc_object_insert_by_class(struct nc_amst_link *link, struct nc_amst_object *object)
 {
     struct nc_amst_object **at = &link->outgoing;
 
@@ -219,7 +219,7 @@ void nc_object_sort(struct nc_amst_link *link, struct nc_amst_object *object)
     *at = object;
 }
 
-int nc_object_enlist(struct nc_amst_object *object, struct nc_err *err)
+int nc_object_register(struct nc_amst_object *object, struct nc_err *err)
 {
     struct nc_amst_link *link = object->link;
     struct nc_amst_object *list;
@@ -229,14 +229,14 @@ int nc_object_enlist(struct nc_amst_object *object, struct nc_err *err)
     if (link->aborted || object->number == 0 ||
         nc_object_find(list, object->number, object->generation) != NULL) {
         int code = link->aborted ? nc_err_set(err, NC_ERR_CLOSED, 0, "link is closed")
-                                 : nc_err_set(err, NC_ERR_INVALID, 0, "object number %u is zero or in use",
-                                              object->number);
+                                 : nc_err_set(err, NC_ERR_INVALID, 0,
+                                              "object number %u is zero or in use", object->number);
 
         (void)pthread_mutex_unlock(&link->lock);
         return code;
     }
     if (object->role == NC_OBJECT_SEND) {
-        nc_object_sort(link, object);
+        nc_object_insert_by_class(link, object);
     } else {
         object->next = link->incoming;
         link->incoming = object;
@@ -249,8 +249,8 @@ int nc_object_enlist(struct nc_amst_object *object, struct nc_err *err)
 }
 
 /* Validate the sender's codec policy and copy its delta base settings. */
-static int give_base(struct nc_amst_object *object, const struct nc_amst_source *source,
-                     struct nc_err *err)
+static int configure_encoding(struct nc_amst_object *object, const struct nc_amst_source *source,
+                              struct nc_err *err)
 {
     uint64_t end = 0;
 
@@ -258,8 +258,8 @@ static int give_base(struct nc_amst_object *object, const struct nc_amst_source 
         object->coding.policy > NC_AMST_CODING_FIXED ||
         (object->coding.policy == NC_AMST_CODING_FIXED &&
          (object->coding.codec < 0 || object->coding.codec >= NC_CODEC_COUNT)))
-        return nc_err_set(err, NC_ERR_INVALID, 0, "invalid policy %d or codec %d", object->coding.policy,
-                          object->coding.codec);
+        return nc_err_set(err, NC_ERR_INVALID, 0, "invalid policy %d or codec %d",
+                          object->coding.policy, object->coding.codec);
     if (source->base_id == 0)
         return NC_ERR_OK;
     object->base_id = source->base_id;
@@ -289,8 +289,8 @@ int nc_amst_send(struct nc_amst_link *link, const struct nc_amst_source *source,
     int code;
 
     *ret_object = NULL;
-    object =
-        make(link, NC_OBJECT_SEND, source->size, source->chunk, source->have, source->leaves, err);
+    object = new_object(link, NC_OBJECT_SEND, source->size, source->chunk, source->have,
+                        source->leaves, err);
     if (object == NULL)
         return err->code;
     object->tag = source->tag;
@@ -303,9 +303,9 @@ int nc_amst_send(struct nc_amst_link *link, const struct nc_amst_source *source,
     object->stable = source->stable != 0;
     object->coding = source->coding;
     nc_bucket_set(&object->bucket, source->limit_bps, nc_now_ns());
-    code = give_base(object, source, err);
+    code = configure_encoding(object, source, err);
     if (code == NC_ERR_OK)
-        code = nc_object_enlist(object, err);
+        code = nc_object_register(object, err);
     if (code != NC_ERR_OK) {
         nc_amst_object_free(object);
         return code;
@@ -321,8 +321,8 @@ int nc_amst_receive(struct nc_amst_link *link, const struct nc_amst_target *targ
     int code;
 
     *ret_object = NULL;
-    object = make(link, NC_OBJECT_RECEIVE, target->size, target->chunk, target->have,
-                  target->leaves, err);
+    object = new_object(link, NC_OBJECT_RECEIVE, target->size, target->chunk, target->have,
+                        target->leaves, err);
     if (object == NULL)
         return err->code;
     object->tag = target->tag;
@@ -335,7 +335,7 @@ int nc_amst_receive(struct nc_amst_link *link, const struct nc_amst_target *targ
     object->base_id = target->base_id;
     object->base_fd = target->base_fd;
     object->base = target->base_memory;
-    code = nc_object_enlist(object, err);
+    code = nc_object_register(object, err);
     if (code != NC_ERR_OK) {
         nc_amst_object_free(object);
         return code;
@@ -373,7 +373,7 @@ void nc_amst_object_priority(struct nc_amst_object *object, uint32_t priority)
         if (*at == object) {
             *at = object->next;
             object->class = nc_class_of(priority);
-            nc_object_sort(object->link, object);
+            nc_object_insert_by_class(object->link, object);
         }
     }
     (void)pthread_mutex_unlock(&object->link->lock);
@@ -397,8 +397,8 @@ int nc_amst_object_bitmap(struct nc_amst_object *object, uint8_t *ret_bits, size
                           struct nc_err *err)
 {
     if (size < object->chunks / 8 + (object->chunks % 8 != 0))
-        return nc_err_set(err, NC_ERR_LIMIT, 0, "bitmap of %zu bytes is too small for %llu chunks", size,
-                          (unsigned long long)object->chunks);
+        return nc_err_set(err, NC_ERR_LIMIT, 0, "bitmap of %zu bytes is too small for %llu chunks",
+                          size, (unsigned long long)object->chunks);
     memset(ret_bits, 0, size);
     (void)pthread_mutex_lock(&object->link->lock);
     for (uint64_t i = 0; i < object->chunks; i++) {

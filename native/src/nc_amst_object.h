@@ -41,7 +41,7 @@ struct nc_bucket {
 void nc_bucket_set(struct nc_bucket *bucket, uint64_t rate, uint64_t now_ns);
 void nc_bucket_adjust(struct nc_bucket *bucket, uint64_t rate, uint64_t now_ns);
 /* Return the nanoseconds until sending is allowed; 0 means now. */
-uint64_t nc_bucket_wait(struct nc_bucket *bucket, uint64_t now_ns);
+uint64_t nc_bucket_delay_ns(struct nc_bucket *bucket, uint64_t now_ns);
 /* Consume tokens. May go into debt, so that a chunk larger than the burst can pass. */
 void nc_bucket_take(struct nc_bucket *bucket, int64_t bytes);
 
@@ -156,9 +156,9 @@ void nc_object_chunks_done(struct nc_amst_object *object, uint64_t first, uint64
                            uint64_t bytes);
 void nc_object_release(struct nc_amst_object *object); /* drops a reference */
 /* Insert the object into the link's outgoing list, last in its class. */
-void nc_object_sort(struct nc_amst_link *link, struct nc_amst_object *object);
+void nc_object_insert_by_class(struct nc_amst_link *link, struct nc_amst_object *object);
 /* Add an initialised object to its link. Call unlocked. */
-int nc_object_enlist(struct nc_amst_object *object, struct nc_err *err);
+int nc_object_register(struct nc_amst_object *object, struct nc_err *err);
 struct nc_amst_object *nc_object_find(struct nc_amst_object *list, uint32_t number,
                                       uint32_t generation);
 
@@ -168,8 +168,8 @@ int nc_object_read(const struct nc_amst_object *object, uint64_t offset, size_t 
 int nc_object_write(const struct nc_amst_object *object, uint64_t offset, size_t size,
                     const uint8_t *data, struct nc_err *err);
 /* Zero a range of the target, skipping the write where it is already a hole. */
-int nc_object_clear(const struct nc_amst_object *object, uint64_t offset, uint64_t length,
-                    struct nc_err *err);
+int nc_object_zero_range(const struct nc_amst_object *object, uint64_t offset, uint64_t length,
+                         struct nc_err *err);
 /* Return the offset of the next data at or after `offset`, or the object's size if none. */
 uint64_t nc_object_next_data(const struct nc_amst_object *object, uint64_t offset);
 

@@ -14,7 +14,7 @@
 /* A stream's share must stay above zero, and above one segment per second. */
 #define MIN_SHARE_BYTES_PER_SECOND 4096
 
-void nc_pace_begin(struct nc_amst_link *link)
+void nc_pace_init(struct nc_amst_link *link)
 {
     /* The defaults of dwcp.acp.weights. */
     static const uint32_t weights[NC_AMST_CLASSES] = {1, 16, 4, 1};
@@ -22,13 +22,13 @@ void nc_pace_begin(struct nc_amst_link *link)
     memcpy(link->weights, weights, sizeof weights);
 }
 
-static bool carries(const struct nc_stream *stream)
+static bool is_active_tcp(const struct nc_stream *stream)
 {
     return stream->channel == NULL && stream->state == NC_AMST_STREAM_OPEN &&
            !atomic_load(&stream->retiring);
 }
 
-bool nc_pace_sends(const struct nc_stream *stream)
+bool nc_pace_is_sender(const struct nc_stream *stream)
 {
     const struct nc_amst_link *link = stream->link;
     uint32_t before = 0;
@@ -36,11 +36,11 @@ bool nc_pace_sends(const struct nc_stream *stream)
     if (link->senders == 0 || stream->channel != NULL)
         return true;
     for (const struct nc_stream *other = link->streams; other != NULL; other = other->next_in_link)
-        before += carries(other) && other->id < stream->id;
+        before += is_active_tcp(other) && other->id < stream->id;
     return before < link->senders;
 }
 
-void nc_pace_share(struct nc_amst_link *link)
+void nc_pace_rebalance(struct nc_amst_link *link)
 {
     uint32_t lowat = NC_TCP_LOWAT_BYTES;
     uint64_t share = 0;
@@ -51,7 +51,7 @@ void nc_pace_share(struct nc_amst_link *link)
 
         for (struct nc_stream *stream = link->streams; stream != NULL;
              stream = stream->next_in_link)
-            count += carries(stream);
+            count += is_active_tcp(stream);
         if (link->senders != 0 && count > link->senders)
             count = link->senders;
         share = link->pace_bps / (count > 0 ? count : 1);
@@ -84,9 +84,10 @@ void nc_amst_link_pace(struct nc_amst_link *link, uint64_t pace_bps)
     (void)pthread_mutex_lock(&link->lock);
     if (link->pace_bps != pace_bps) {
         link->pace_bps = pace_bps;
-        nc_bucket_set(&link->pace, pace_bps == 0 ? 0 : pace_bps + pace_bps / BUCKET_SLACK_DIVISOR + 1,
+        nc_bucket_set(&link->pace,
+                      pace_bps == 0 ? 0 : pace_bps + pace_bps / BUCKET_SLACK_DIVISOR + 1,
                       nc_now_ns());
-        nc_pace_share(link);
+        nc_pace_rebalance(link);
         nc_link_wake(link, link->stream_count);
     }
     (void)pthread_mutex_unlock(&link->lock);
@@ -97,7 +98,7 @@ void nc_amst_link_senders(struct nc_amst_link *link, uint32_t max_senders)
     (void)pthread_mutex_lock(&link->lock);
     if (link->senders != max_senders) {
         link->senders = max_senders;
-        nc_pace_share(link);
+        nc_pace_rebalance(link);
         nc_link_wake(link, link->stream_count);
     }
     (void)pthread_mutex_unlock(&link->lock);

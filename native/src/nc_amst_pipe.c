@@ -23,12 +23,13 @@
 #define SPILLOVER_BYTES ((uint64_t)1 << 20)
 
 /* Create a segment. Takes ownership of `buffer`, if any, even on failure. */
-static struct nc_segment *segment_in(struct nc_amst *engine, struct nc_arrival *buffer, size_t size)
+static struct nc_segment *new_segment(struct nc_amst *engine, struct nc_arrival *buffer,
+                                      size_t size)
 {
     struct nc_segment *segment = malloc(sizeof *segment + (buffer != NULL ? 0 : size));
 
     if (segment == NULL) {
-        nc_arrival_give(engine, buffer);
+        nc_arrival_free(engine, buffer);
         return NULL;
     }
     *segment = (struct nc_segment){.size = size, .buffer = buffer};
@@ -39,7 +40,7 @@ static struct nc_segment *segment_in(struct nc_amst *engine, struct nc_arrival *
 void nc_segment_free(struct nc_amst *engine, struct nc_segment *segment)
 {
     if (segment != NULL)
-        nc_arrival_give(engine, segment->buffer);
+        nc_arrival_free(engine, segment->buffer);
     free(segment);
 }
 
@@ -55,7 +56,7 @@ static struct nc_stream *first_stream(const struct nc_amst_link *link)
     return first;
 }
 
-bool nc_pipe_sends(const struct nc_stream *stream)
+bool nc_pipe_may_send(const struct nc_stream *stream)
 {
     const struct nc_stream *other = stream->link->streams;
 
@@ -70,10 +71,10 @@ void nc_pipe_wake(const struct nc_amst_object *object)
 {
     struct nc_stream *stream = object->link->streams;
 
-    while (stream != NULL && !(stream->idle && nc_pipe_sends(stream)))
+    while (stream != NULL && !(stream->idle && nc_pipe_may_send(stream)))
         stream = stream->next_in_link;
     if (stream != NULL) {
-        nc_link_not_idle(stream, 0);
+        nc_link_mark_busy(stream, 0);
         nc_link_kick(stream);
     }
 }
@@ -93,7 +94,7 @@ int nc_pipe_wait(struct nc_amst_object *object, uint32_t events)
     return NC_ERR_OK;
 }
 
-void nc_pipe_event(struct nc_amst_object *object)
+void nc_pipe_handle_event(struct nc_amst_object *object)
 {
     struct nc_amst_link *link = object->link;
 
@@ -140,8 +141,8 @@ struct nc_segment *nc_pipe_read(struct nc_amst_object *object, struct nc_stream 
         available = MIN_READ_BYTES;
     if ((size_t)available < room)
         room = (size_t)available;
-    segment = segment_in(link->engine,
-                         room > MIN_READ_BYTES ? nc_arrival_take(link->engine, room) : NULL, room);
+    segment = new_segment(
+        link->engine, room > MIN_READ_BYTES ? nc_arrival_alloc(link->engine, room) : NULL, room);
     do {
         got = segment == NULL ? -1 : read(pipe->fd, segment->data, room);
         failure = segment == NULL ? ENOMEM : errno;
@@ -171,7 +172,7 @@ struct nc_segment *nc_pipe_read(struct nc_amst_object *object, struct nc_stream 
     return segment;
 }
 
-void nc_pipe_read_ack(struct nc_amst_object *object)
+void nc_pipe_update_progress(struct nc_amst_object *object)
 {
     const struct nc_pipe *pipe = object->pipe;
 
@@ -182,7 +183,7 @@ void nc_pipe_read_ack(struct nc_amst_object *object)
 
 /* --- Receiving --- */
 
-static void tell(struct nc_amst_object *object, int kind, uint64_t offset, uint64_t value)
+static void queue_pipe_ack(struct nc_amst_object *object, int kind, uint64_t offset, uint64_t value)
 {
     struct nc_frame frame = {.object = object->number, .generation = object->generation};
     /* On this stream it usually shares a frame with a segment ack. */
@@ -194,11 +195,11 @@ static void tell(struct nc_amst_object *object, int kind, uint64_t offset, uint6
     nc_link_kick(stream);
 }
 
-void nc_pipe_acknowledge_again(struct nc_amst_link *link)
+void nc_pipe_resend_acks(struct nc_amst_link *link)
 {
     for (struct nc_amst_object *object = link->incoming; object != NULL; object = object->next) {
         if (object->pipe != NULL && object->info.code == NC_ERR_OK)
-            tell(object, NC_ACK_READ, object->pipe->next, 0);
+            queue_pipe_ack(object, NC_ACK_READ, object->pipe->next, 0);
     }
 }
 
@@ -235,7 +236,8 @@ static void write_segments(struct nc_amst_object *object)
         }
         if (put < 0) {
             nc_object_finish(object, NC_ERR_SYSTEM, failure);
-            tell(object, NC_ACK_REFUSED, (uint64_t)failure, nc_frame_error_number(NC_ERR_SYSTEM));
+            queue_pipe_ack(object, NC_ACK_REFUSED, (uint64_t)failure,
+                           nc_frame_error_number(NC_ERR_SYSTEM));
             return;
         }
         segment->taken += (size_t)put;
@@ -264,18 +266,18 @@ void nc_pipe_pump(struct nc_amst_object *object)
         if (pipe->socket)
             (void)shutdown(pipe->fd, SHUT_WR);
         nc_object_finish(object, NC_ERR_OK, 0);
-        tell(object, NC_ACK_READ, object->pipe->next, 0);
+        queue_pipe_ack(object, NC_ACK_READ, object->pipe->next, 0);
     } else if (pipe->next - pipe->read >= pipe->window / 4 ||
                (pipe->next != pipe->read && pipe->segments == NULL)) {
         pipe->read = pipe->next;
-        tell(object, NC_ACK_READ, object->pipe->next, 0);
+        queue_pipe_ack(object, NC_ACK_READ, object->pipe->next, 0);
     }
     nc_object_release(object);
 }
 
 /* Return a segment's insertion point, or NULL for a duplicate or an overlap (*ret_broken). */
-static struct nc_segment **place(struct nc_pipe *pipe, uint64_t offset, uint64_t size,
-                                 bool *ret_broken)
+static struct nc_segment **find_insert_position(struct nc_pipe *pipe, uint64_t offset,
+                                                uint64_t size, bool *ret_broken)
 {
     struct nc_segment **at = &pipe->segments;
 
@@ -305,7 +307,7 @@ int nc_receive_segment(struct nc_stream *stream, const struct nc_frame *frame, c
 
     if (data != NULL) {
         /* Large payloads stay in their receive buffer. */
-        segment = segment_in(link->engine, stream->in.arrival, frame->raw_size);
+        segment = new_segment(link->engine, stream->in.arrival, frame->raw_size);
         stream->in.arrival = NULL;
         if (segment == NULL)
             return NC_ERR_MEMORY;
@@ -332,7 +334,7 @@ int nc_receive_segment(struct nc_stream *stream, const struct nc_frame *frame, c
         if (frame->offset > pipe->next + pipe->window + link->options.max_chunk ||
             (pipe->end_known && frame->offset + frame->raw_size > pipe->end))
             goto out;
-        at = place(pipe, frame->offset, frame->raw_size, &broken);
+        at = find_insert_position(pipe, frame->offset, frame->raw_size, &broken);
         if (broken)
             goto out;
         if (at != NULL) {
@@ -356,7 +358,7 @@ out:
 /* --- Creation --- */
 
 /* Choose the thread that polls a pipe: the one that sends it, to save a wake-up. */
-static struct nc_thread *home_for(struct nc_amst_link *link)
+static struct nc_thread *choose_home_thread(struct nc_amst_link *link)
 {
     struct nc_stream *stream;
     struct nc_thread *home;
@@ -398,7 +400,7 @@ static int open_pipe(struct nc_amst_link *link, enum nc_object_role role, uint64
     pipe->watch.kind = NC_WATCH_PIPE;
     pipe->watch.subject = object;
     pipe->window = window;
-    pipe->home = home_for(link);
+    pipe->home = choose_home_thread(link);
     pipe->fd = fcntl(fd, F_DUPFD_CLOEXEC, 3);
     flags = pipe->fd < 0 ? -1 : fcntl(pipe->fd, F_GETFL);
     if (flags < 0 || fcntl(pipe->fd, F_SETFL, flags | O_NONBLOCK) != 0) {
@@ -417,7 +419,7 @@ static int open_pipe(struct nc_amst_link *link, enum nc_object_role role, uint64
         code = nc_err_set(err, NC_ERR_MEMORY, ENOMEM, "cannot allocate a byte stream");
         goto fail;
     }
-    code = nc_object_enlist(object, err);
+    code = nc_object_register(object, err);
     if (code != NC_ERR_OK)
         goto fail;
     *ret_object = object;

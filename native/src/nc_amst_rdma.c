@@ -8,24 +8,24 @@
 
 #define MAX_MESSAGES_PER_TURN 4
 
-bool nc_amst_rdma_roomy(struct nc_stream *stream)
+bool nc_amst_rdma_acquire_slot(struct nc_stream *stream)
 {
     if (stream->out.slab == NULL)
         stream->out.slab = nc_rdma_channel_acquire(stream->channel, &stream->slot);
     return stream->out.slab != NULL;
 }
 
-static void failed(struct nc_stream *stream, const struct nc_err *err)
+static void handle_channel_error(struct nc_stream *stream, const struct nc_err *err)
 {
     /* After both BYEs, an error only means that the peer closed first. */
-    if (stream->said_bye && stream->heard_bye) {
-        nc_stream_break(stream, NC_ERR_OK, 0);
+    if (stream->bye_sent && stream->bye_received) {
+        nc_stream_close(stream, NC_ERR_OK, 0);
         return;
     }
     (void)pthread_mutex_lock(&stream->link->lock);
     nc_link_kill(stream, err->code, err->reason);
     (void)pthread_mutex_unlock(&stream->link->lock);
-    nc_stream_break(stream, err->code, err->os_errno);
+    nc_stream_close(stream, err->code, err->os_errno);
 }
 
 int nc_amst_rdma_send(struct nc_stream *stream)
@@ -34,35 +34,35 @@ int nc_amst_rdma_send(struct nc_stream *stream)
     size_t size = out->part[0].iov_len;
     struct nc_err err;
 
-    if (!nc_amst_rdma_roomy(stream))
+    if (!nc_amst_rdma_acquire_slot(stream))
         return 0;
     if (out->part[0].iov_base != out->slab)
         memcpy(out->slab, out->part[0].iov_base, size);
     out->slab = NULL;
     if (nc_rdma_channel_post(stream->channel, stream->slot, (uint32_t)size, &err) != NC_ERR_OK) {
-        failed(stream, &err);
+        handle_channel_error(stream, &err);
         return -1;
     }
     (void)atomic_fetch_add_explicit(&stream->wire_sent_bytes, size, memory_order_relaxed);
     return 1;
 }
 
-static int take(struct nc_stream *stream, const struct nc_rdma_message *message)
+static int handle_message(struct nc_stream *stream, const struct nc_rdma_message *message)
 {
     struct nc_incoming *in = &stream->in;
     uint8_t *payload;
     int code;
 
     if (message->size < NC_FRAME_HEADER_BYTES) {
-        nc_stream_break(stream, NC_ERR_PROTOCOL, 0);
+        nc_stream_close(stream, NC_ERR_PROTOCOL, 0);
         return NC_ERR_PROTOCOL;
     }
     memcpy(in->header, message->data, NC_FRAME_HEADER_BYTES);
-    code = nc_stream_expect(stream);
+    code = nc_stream_parse_header(stream);
     if (code != NC_ERR_OK)
         return code;
     if (message->size != NC_FRAME_HEADER_BYTES + in->want) {
-        nc_stream_break(stream, NC_ERR_PROTOCOL, 0);
+        nc_stream_close(stream, NC_ERR_PROTOCOL, 0);
         return NC_ERR_PROTOCOL;
     }
     (void)atomic_fetch_add_explicit(&stream->wire_received_bytes, message->size,
@@ -71,16 +71,16 @@ static int take(struct nc_stream *stream, const struct nc_rdma_message *message)
      * verify and write a private copy. */
     payload = in->small;
     if (in->want > sizeof in->small) {
-        in->arrival = nc_arrival_take(stream->link->engine, in->want);
+        in->arrival = nc_arrival_alloc(stream->link->engine, in->want);
         if (in->arrival == NULL) {
-            nc_stream_break(stream, NC_ERR_MEMORY, ENOMEM);
+            nc_stream_close(stream, NC_ERR_MEMORY, ENOMEM);
             return NC_ERR_MEMORY;
         }
         payload = in->arrival->payload;
     }
     memcpy(payload, message->data + NC_FRAME_HEADER_BYTES, in->want);
-    code = nc_stream_take(stream, in->header, payload);
-    nc_arrival_give(stream->link->engine, in->arrival);
+    code = nc_stream_handle_frame(stream, in->header, payload);
+    nc_arrival_free(stream->link->engine, in->arrival);
     in->arrival = NULL;
     return code;
 }
@@ -92,9 +92,9 @@ void nc_amst_rdma_receive(struct nc_stream *stream)
     int room = 0;
     struct nc_err err;
 
-    if (nc_rdma_channel_poll(stream->channel, messages, MAX_MESSAGES_PER_TURN, &count, &room, &err) !=
-        NC_ERR_OK) {
-        failed(stream, &err);
+    if (nc_rdma_channel_poll(stream->channel, messages, MAX_MESSAGES_PER_TURN, &count, &room,
+                             &err) != NC_ERR_OK) {
+        handle_channel_error(stream, &err);
         return;
     }
     if (room != 0)
@@ -102,14 +102,14 @@ void nc_amst_rdma_receive(struct nc_stream *stream)
     if (count < MAX_MESSAGES_PER_TURN)
         stream->readable = false;
     for (size_t i = 0; i < count && !stream->broken; i++) {
-        if (take(stream, &messages[i]) != NC_ERR_OK)
+        if (handle_message(stream, &messages[i]) != NC_ERR_OK)
             return;
         if (nc_rdma_channel_release(stream->channel, messages[i].slot, &err) != NC_ERR_OK)
-            failed(stream, &err);
+            handle_channel_error(stream, &err);
     }
     /* RDMA has no EOF, so close after both BYEs. Wait for delivery first: closing a queue pair
      * discards its pending sends. */
-    if (stream->said_bye && stream->heard_bye && !stream->out.active &&
+    if (stream->bye_sent && stream->bye_received && !stream->out.active &&
         nc_rdma_channel_delivered(stream->channel))
-        nc_stream_break(stream, NC_ERR_OK, 0);
+        nc_stream_close(stream, NC_ERR_OK, 0);
 }

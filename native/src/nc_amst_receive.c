@@ -26,7 +26,7 @@ void nc_ack_queue(struct nc_stream *stream, int kind, const struct nc_frame *fra
             return;
         }
     }
-    if (stream->ack_count < NC_ACKS_HELD) {
+    if (stream->ack_count < NC_MAX_QUEUED_ACKS) {
         stream->acks[stream->ack_count++] = ack;
     } else {
         /* The sender would wait forever for a dropped ack: close the stream so that it resends. */
@@ -34,7 +34,8 @@ void nc_ack_queue(struct nc_stream *stream, int kind, const struct nc_frame *fra
     }
 }
 
-static void refuse(struct nc_stream *stream, const struct nc_frame *frame, int code, int os_errno)
+static void reject_frame(struct nc_stream *stream, const struct nc_frame *frame, int code,
+                         int os_errno)
 {
     nc_ack_queue(stream, NC_ACK_REFUSED, frame, (uint64_t)os_errno, nc_frame_error_number(code));
 }
@@ -45,22 +46,22 @@ struct nc_amst_object *nc_object_of_frame(struct nc_stream *stream, const struct
         nc_object_find(stream->link->incoming, frame->object, frame->generation);
 
     if (object == NULL) {
-        refuse(stream, frame, NC_ERR_NOT_FOUND, 0);
+        reject_frame(stream, frame, NC_ERR_NOT_FOUND, 0);
     } else if (object->finished && object->info.code != NC_ERR_OK) {
-        refuse(stream, frame, object->info.code, object->info.os_errno);
+        reject_frame(stream, frame, object->info.code, object->info.os_errno);
         object = NULL;
     }
     return object;
 }
 
-static void fail(struct nc_stream *stream, struct nc_amst_object *object,
-                 const struct nc_frame *frame, int code, int os_errno)
+static void fail_object(struct nc_stream *stream, struct nc_amst_object *object,
+                        const struct nc_frame *frame, int code, int os_errno)
 {
     nc_object_finish(object, code, os_errno);
-    refuse(stream, frame, code, os_errno);
+    reject_frame(stream, frame, code, os_errno);
 }
 
-static void count(struct nc_amst_object *object, const struct nc_frame *frame)
+static void update_coding_stats(struct nc_amst_object *object, const struct nc_frame *frame)
 {
     uint64_t wire = frame->wire_size - NC_FRAME_CHECKSUM_BYTES;
 
@@ -77,7 +78,7 @@ static void count(struct nc_amst_object *object, const struct nc_frame *frame)
 /* --- Validation --- */
 
 /* Return the number of content bytes that the frame covers. */
-static uint64_t length_of(const struct nc_arrival *arrival)
+static uint64_t content_length(const struct nc_arrival *arrival)
 {
     uint64_t length;
 
@@ -88,11 +89,12 @@ static uint64_t length_of(const struct nc_arrival *arrival)
 }
 
 /* Return the arrival's object if the range is valid; otherwise reject it and return NULL. */
-static struct nc_amst_object *object_for(struct nc_stream *stream, const struct nc_arrival *arrival)
+static struct nc_amst_object *validate_arrival(struct nc_stream *stream,
+                                               const struct nc_arrival *arrival)
 {
     const struct nc_frame *frame = &arrival->frame;
     struct nc_amst_object *object = nc_object_of_frame(stream, frame);
-    uint64_t length = length_of(arrival);
+    uint64_t length = content_length(arrival);
     bool fits;
 
     if (object == NULL)
@@ -105,7 +107,7 @@ static struct nc_amst_object *object_for(struct nc_stream *stream, const struct 
         fits = length % object->chunk == 0 || frame->offset + length == object->size;
     if (fits)
         return object;
-    fail(stream, object, frame, NC_ERR_PROTOCOL, 0);
+    fail_object(stream, object, frame, NC_ERR_PROTOCOL, 0);
     return NULL;
 }
 
@@ -125,9 +127,9 @@ void nc_receive(struct nc_stream *stream, const uint8_t *payload)
     bool waits = false;
 
     if (arrival == NULL) {
-        arrival = nc_arrival_take(link->engine, stream->in.want);
+        arrival = nc_arrival_alloc(link->engine, stream->in.want);
         if (arrival == NULL) {
-            nc_stream_break(stream, NC_ERR_MEMORY, ENOMEM);
+            nc_stream_close(stream, NC_ERR_MEMORY, ENOMEM);
             return;
         }
         memcpy(arrival->payload, payload, stream->in.want);
@@ -137,7 +139,7 @@ void nc_receive(struct nc_stream *stream, const uint8_t *payload)
     arrival->stream = stream->id;
     arrival->held = arrival->frame.wire_size - NC_FRAME_CHECKSUM_BYTES;
     (void)pthread_mutex_lock(&link->lock);
-    object = arrival->object = object_for(stream, arrival);
+    object = arrival->object = validate_arrival(stream, arrival);
     if (object != NULL) {
         object->users++;
         stream->unanswered++;
@@ -146,22 +148,22 @@ void nc_receive(struct nc_stream *stream, const uint8_t *payload)
     }
     (void)pthread_mutex_unlock(&link->lock);
     if (object == NULL)
-        nc_arrival_give(link->engine, arrival);
+        nc_arrival_free(link->engine, arrival);
     else if (waits)
         nc_arrival_queue(link->engine, arrival);
     else
-        nc_receive_write(arrival, &stream->thread->desk);
+        nc_receive_write(arrival, &stream->thread->scratch);
 }
 
 /* --- Writing --- */
 
 enum outcome {
     WRITTEN,
-    DUPLICATE,      /* already written */
+    DUPLICATE,     /* already written */
     BASE_MISMATCH, /* the delta's base differs: the chunk must be resent whole */
-    CORRUPT,    /* close the stream; another one resends the chunk */
-    FAILED,     /* the write failed, which fails the object */
-    ABORTED,   /* the object was aborted */
+    CORRUPT,       /* close the stream; another one resends the chunk */
+    FAILED,        /* the write failed, which fails the object */
+    ABORTED,       /* the object was aborted */
 };
 
 /* The chunks from `first` to before `end`. */
@@ -170,15 +172,15 @@ struct span {
     uint64_t end;
 };
 
-static struct span span_of(const struct nc_arrival *arrival)
+static struct span chunk_span(const struct nc_arrival *arrival)
 {
     uint32_t chunk = arrival->object->chunk;
     uint64_t first = arrival->frame.offset / chunk;
 
-    return (struct span){first, first + (length_of(arrival) - 1) / chunk + 1};
+    return (struct span){first, first + (content_length(arrival) - 1) / chunk + 1};
 }
 
-static uint64_t next_with(const uint64_t *bits, bool value, struct span span)
+static uint64_t find_next_bit(const uint64_t *bits, bool value, struct span span)
 {
     while (span.first < span.end && nc_bit(bits, span.first) != value)
         span.first++;
@@ -187,26 +189,26 @@ static uint64_t next_with(const uint64_t *bits, bool value, struct span span)
 
 static bool is_done(const struct nc_amst_object *object, struct span span)
 {
-    return next_with(object->done, false, span) == span.end;
+    return find_next_bit(object->done, false, span) == span.end;
 }
 
-static void note_chunk(const struct nc_arrival *arrival, const struct nc_decoded *decoded)
+static void mark_chunk_written(const struct nc_arrival *arrival, const struct nc_decoded *decoded)
 {
     struct nc_amst_object *object = arrival->object;
     const struct nc_frame *frame = &arrival->frame;
-    struct nc_stream *stream = nc_link_stream(object->link, arrival->stream);
+    struct nc_stream *stream = nc_link_find_stream(object->link, arrival->stream);
     uint64_t index = frame->offset / object->chunk;
 
     object->leaves[index] = decoded->checksum;
     object->link->info.received_bytes += frame->raw_size;
     if (stream != NULL)
         stream->received_bytes += frame->raw_size;
-    count(object, frame);
+    update_coding_stats(object, frame);
     if (!object->aborted)
         nc_object_chunks_done(object, index, 1, frame->raw_size);
 }
 
-static void note_zeros(struct nc_amst_object *object, struct span span, uint64_t length)
+static void mark_zeros_written(struct nc_amst_object *object, struct span span, uint64_t length)
 {
     for (uint64_t i = span.first; i < span.end; i++) {
         uint32_t size = nc_object_chunk_size(object, i);
@@ -222,14 +224,14 @@ static void note_zeros(struct nc_amst_object *object, struct span span, uint64_t
     nc_object_chunks_done(object, span.first, span.end - span.first, 0);
 }
 
-static enum outcome write_chunk(const struct nc_arrival *arrival, struct nc_desk *desk,
+static enum outcome write_chunk(const struct nc_arrival *arrival, struct nc_scratch *scratch,
                                 struct nc_decoded *decoded, struct nc_err *err)
 {
     const struct nc_amst_object *object = arrival->object;
     const struct nc_frame *frame = &arrival->frame;
 
     if ((frame->flags & NC_FRAME_DELTA) != 0 &&
-        nc_decode_delta(desk, object, frame, decoded, err) != NC_ERR_OK)
+        nc_decode_delta(scratch, object, frame, decoded, err) != NC_ERR_OK)
         return err->code == NC_ERR_NOT_FOUND ? BASE_MISMATCH : CORRUPT;
     return nc_object_write(object, frame->offset, frame->raw_size, decoded->data, err) == NC_ERR_OK
                ? WRITTEN
@@ -241,22 +243,22 @@ static enum outcome write_zeros(const struct nc_arrival *arrival, struct span sp
                                 struct nc_err *err)
 {
     const struct nc_amst_object *object = arrival->object;
-    uint64_t end = arrival->frame.offset + length_of(arrival);
+    uint64_t end = arrival->frame.offset + content_length(arrival);
 
     while (!object->sparse || object->used) {
         uint64_t next;
         uint64_t offset;
 
         (void)pthread_mutex_lock(&object->link->lock);
-        span.first = next_with(object->done, false, span);
-        next = next_with(object->done, true, span);
+        span.first = find_next_bit(object->done, false, span);
+        next = find_next_bit(object->done, true, span);
         (void)pthread_mutex_unlock(&object->link->lock);
         if (span.first == span.end)
             break;
         offset = span.first * object->chunk;
-        if (nc_object_clear(object, offset,
-                            (next == span.end ? end : next * object->chunk) - offset,
-                            err) != NC_ERR_OK)
+        if (nc_object_zero_range(object, offset,
+                                 (next == span.end ? end : next * object->chunk) - offset,
+                                 err) != NC_ERR_OK)
             return FAILED;
         span.first = next;
     }
@@ -265,13 +267,14 @@ static enum outcome write_zeros(const struct nc_arrival *arrival, struct span sp
 
 /* Ack or reject an arrival and release its object. If the stream has closed, the sender resends on
  * another. Link lock held. */
-static void answer(const struct nc_arrival *arrival, enum outcome outcome, const struct nc_err *err)
+static void acknowledge_arrival(const struct nc_arrival *arrival, enum outcome outcome,
+                                const struct nc_err *err)
 {
     struct nc_amst_object *object = arrival->object;
     struct nc_amst_link *link = object->link;
     const struct nc_frame *frame = &arrival->frame;
     int kind = frame->type == NC_FRAME_DATA ? NC_ACK_CHUNK : NC_ACK_ZERO;
-    struct nc_stream *stream = nc_link_stream(link, arrival->stream);
+    struct nc_stream *stream = nc_link_find_stream(link, arrival->stream);
     uint64_t window = link->options.receive_window;
 
     if (outcome == DUPLICATE)
@@ -287,12 +290,12 @@ static void answer(const struct nc_arrival *arrival, enum outcome outcome, const
         if (outcome == CORRUPT)
             nc_link_kill(stream, err->code, err->reason);
         else if (outcome == FAILED)
-            refuse(stream, frame, err->code, err->os_errno);
+            reject_frame(stream, frame, err->code, err->os_errno);
         else if (outcome == ABORTED)
-            refuse(stream, frame, NC_ERR_NOT_FOUND, 0);
+            reject_frame(stream, frame, NC_ERR_NOT_FOUND, 0);
         else
-            nc_ack_queue(stream, outcome == BASE_MISMATCH ? NC_ACK_BASE : kind, frame, frame->offset,
-                         length_of(arrival));
+            nc_ack_queue(stream, outcome == BASE_MISMATCH ? NC_ACK_BASE : kind, frame,
+                         frame->offset, content_length(arrival));
         /* The stream's own thread sends before it sleeps. */
         if (!pthread_equal(pthread_self(), stream->thread->thread))
             nc_link_kick(stream);
@@ -306,8 +309,9 @@ static void answer(const struct nc_arrival *arrival, enum outcome outcome, const
 }
 
 /* Write an arrival and mark its chunks done. Link lock held, but released for the write. */
-static enum outcome write_it(const struct nc_arrival *arrival, struct span span,
-                             struct nc_desk *desk, struct nc_decoded *decoded, struct nc_err *err)
+static enum outcome write_arrival(const struct nc_arrival *arrival, struct span span,
+                                  struct nc_scratch *scratch, struct nc_decoded *decoded,
+                                  struct nc_err *err)
 {
     struct nc_amst_object *object = arrival->object;
     bool data = arrival->frame.type == NC_FRAME_DATA;
@@ -316,14 +320,14 @@ static enum outcome write_it(const struct nc_arrival *arrival, struct span span,
     for (uint64_t i = span.first; i < span.end; i++)
         nc_bit_set(object->todo, i);
     (void)pthread_mutex_unlock(&object->link->lock);
-    outcome = data ? write_chunk(arrival, desk, decoded, err) : write_zeros(arrival, span, err);
+    outcome = data ? write_chunk(arrival, scratch, decoded, err) : write_zeros(arrival, span, err);
     (void)pthread_mutex_lock(&object->link->lock);
     for (uint64_t i = span.first; i < span.end; i++)
         nc_bit_clear(object->todo, i);
     if (outcome == WRITTEN && data)
-        note_chunk(arrival, decoded);
+        mark_chunk_written(arrival, decoded);
     else if (outcome == WRITTEN)
-        note_zeros(object, span, length_of(arrival));
+        mark_zeros_written(object, span, content_length(arrival));
     while (object->waiting != NULL) {
         struct nc_arrival *waiting = object->waiting;
 
@@ -333,18 +337,18 @@ static enum outcome write_it(const struct nc_arrival *arrival, struct span span,
     return outcome;
 }
 
-void nc_receive_write(struct nc_arrival *arrival, struct nc_desk *desk)
+void nc_receive_write(struct nc_arrival *arrival, struct nc_scratch *scratch)
 {
     struct nc_amst_object *object = arrival->object;
     struct nc_amst_link *link = object->link;
     struct nc_amst *engine = link->engine;
-    struct span span = span_of(arrival);
+    struct span span = chunk_span(arrival);
     struct nc_decoded decoded = {.data = NULL};
     struct nc_err err = {.code = NC_ERR_OK};
     enum outcome outcome;
 
     if (arrival->frame.type == NC_FRAME_DATA)
-        (void)nc_decode(desk, link->options.codecs, &arrival->frame, arrival->payload, &decoded,
+        (void)nc_decode(scratch, link->options.codecs, &arrival->frame, arrival->payload, &decoded,
                         &err);
     (void)pthread_mutex_lock(&link->lock);
     if (err.code != NC_ERR_OK) {
@@ -353,25 +357,25 @@ void nc_receive_write(struct nc_arrival *arrival, struct nc_desk *desk)
         outcome = DUPLICATE;
     } else if (object->aborted) {
         outcome = ABORTED;
-    } else if (next_with(object->todo, true, span) != span.end) {
+    } else if (find_next_bit(object->todo, true, span) != span.end) {
         /* A duplicate is being written and may still fail: wait for its outcome. */
         arrival->next = object->waiting;
         object->waiting = arrival;
         (void)pthread_mutex_unlock(&link->lock);
         return;
     } else {
-        outcome = write_it(arrival, span, desk, &decoded, &err);
+        outcome = write_arrival(arrival, span, scratch, &decoded, &err);
     }
     nc_encode_charge(object, NC_AMST_STAGE_DECODE, decoded.cpu_ns);
-    answer(arrival, outcome, &err);
+    acknowledge_arrival(arrival, outcome, &err);
     (void)pthread_mutex_unlock(&link->lock);
-    nc_arrival_give(engine, arrival);
+    nc_arrival_free(engine, arrival);
 }
 
-void nc_receive_forget(struct nc_amst_object *object)
+void nc_receive_cancel(struct nc_amst_object *object)
 {
     struct nc_amst *engine = object->link->engine;
-    struct nc_arrival *lists[] = {nc_arrival_take_back(object), object->waiting};
+    struct nc_arrival *lists[] = {nc_arrival_dequeue_object(object), object->waiting};
 
     object->waiting = NULL;
     for (size_t i = 0; i < 2; i++) {
@@ -379,8 +383,9 @@ void nc_receive_forget(struct nc_amst_object *object)
             struct nc_arrival *arrival = lists[i];
 
             lists[i] = arrival->next;
-            answer(arrival, is_done(object, span_of(arrival)) ? DUPLICATE : ABORTED, NULL);
-            nc_arrival_give(engine, arrival);
+            acknowledge_arrival(arrival, is_done(object, chunk_span(arrival)) ? DUPLICATE : ABORTED,
+                                NULL);
+            nc_arrival_free(engine, arrival);
         }
     }
 }

@@ -18,8 +18,8 @@
 /* Smoothing factor of an object's estimated encoding savings. */
 #define SAVINGS_ALPHA 0.25
 
-static struct nc_flight *launch(struct nc_stream *stream, struct nc_amst_object *object,
-                                uint8_t frame, uint64_t now_ns)
+static struct nc_flight *new_flight(struct nc_stream *stream, struct nc_amst_object *object,
+                                    uint8_t frame, uint64_t now_ns)
 {
     struct nc_flight *flight = calloc(1, sizeof *flight);
 
@@ -40,7 +40,8 @@ static struct nc_flight *launch(struct nc_stream *stream, struct nc_amst_object 
     return flight;
 }
 
-static void settle(struct nc_stream *stream, struct nc_amst_object *object, int64_t bytes)
+static void charge_rate_limits(struct nc_stream *stream, struct nc_amst_object *object,
+                               int64_t bytes)
 {
     struct nc_amst *engine = stream->link->engine;
 
@@ -58,7 +59,7 @@ void nc_flight_charge(struct nc_stream *stream, struct nc_flight *flight)
     stream->link->in_flight += flight->credit;
     stream->in_flight_bytes += flight->credit;
     flight->charged = (uint64_t)((double)flight->bytes * (1 - flight->object->saved_share));
-    settle(stream, flight->object, (int64_t)flight->charged);
+    charge_rate_limits(stream, flight->object, (int64_t)flight->charged);
 }
 
 void nc_flight_shrink(struct nc_stream *stream, struct nc_flight *flight, uint64_t wire)
@@ -70,11 +71,11 @@ void nc_flight_shrink(struct nc_stream *stream, struct nc_flight *flight, uint64
         stream->in_flight_bytes -= flight->credit - credit;
         flight->credit = credit;
     }
-    settle(stream, flight->object, (int64_t)wire - (int64_t)flight->charged);
+    charge_rate_limits(stream, flight->object, (int64_t)wire - (int64_t)flight->charged);
     flight->charged = wire;
 }
 
-void nc_flight_built_as(struct nc_stream *stream, struct nc_flight *flight, uint64_t wire)
+void nc_flight_set_wire_size(struct nc_stream *stream, struct nc_flight *flight, uint64_t wire)
 {
     struct nc_amst_object *object = flight->object;
     double saved = wire < flight->bytes ? 1 - (double)wire / (double)flight->bytes : 0;
@@ -84,7 +85,7 @@ void nc_flight_built_as(struct nc_stream *stream, struct nc_flight *flight, uint
     nc_flight_shrink(stream, flight, wire);
 }
 
-static bool next_todo(struct nc_amst_object *object, uint64_t *ret_index)
+static bool next_unsent_chunk(struct nc_amst_object *object, uint64_t *ret_index)
 {
     uint64_t words = (object->chunks + 63) / 64;
 
@@ -105,9 +106,9 @@ static bool pick_chunk(struct nc_stream *stream, struct nc_amst_object *object, 
     struct nc_flight *flight;
     uint64_t index;
 
-    if (!next_todo(object, &index))
+    if (!next_unsent_chunk(object, &index))
         return false;
-    flight = launch(stream, object, NC_FRAME_DATA, now_ns);
+    flight = new_flight(stream, object, NC_FRAME_DATA, now_ns);
     if (flight == NULL)
         return false;
     nc_bit_clear(object->todo, index);
@@ -131,7 +132,7 @@ static bool pick_pipe(struct nc_stream *stream, struct nc_amst_object *object, u
     if (resend == NULL && pipe->end_known) {
         if (pipe->end_sent)
             return false;
-        flight = launch(stream, object, NC_FRAME_END, now_ns);
+        flight = new_flight(stream, object, NC_FRAME_END, now_ns);
         if (flight == NULL)
             return false;
         pipe->end_sent = true;
@@ -141,9 +142,9 @@ static bool pick_pipe(struct nc_stream *stream, struct nc_amst_object *object, u
         return true;
     }
     if (resend == NULL && (pipe->busy || pipe->waiting || pipe->next - pipe->read >= pipe->window ||
-                          !nc_pipe_sends(stream)))
+                           !nc_pipe_may_send(stream)))
         return false;
-    flight = launch(stream, object, NC_FRAME_SEGMENT, now_ns);
+    flight = new_flight(stream, object, NC_FRAME_SEGMENT, now_ns);
     if (flight == NULL)
         return false;
     if (resend != NULL) {
@@ -162,7 +163,7 @@ static bool pick_pipe(struct nc_stream *stream, struct nc_amst_object *object, u
 }
 
 /* Move the object to the end of its class, for round-robin. */
-static void rotate(struct nc_amst_link *link, struct nc_amst_object *object)
+static void rotate_in_class(struct nc_amst_link *link, struct nc_amst_object *object)
 {
     struct nc_amst_object **at = &link->outgoing;
 
@@ -210,7 +211,7 @@ static bool pick_hedge(struct nc_stream *stream, uint64_t now_ns, struct nc_work
         *ret_wake_ns = oldest->sent_ns + hedge_delay_ns;
         return false;
     }
-    copy = launch(stream, oldest->object, NC_FRAME_DATA, now_ns);
+    copy = new_flight(stream, oldest->object, NC_FRAME_DATA, now_ns);
     if (copy == NULL)
         return false;
     oldest->hedged = copy->hedged = true;
@@ -226,15 +227,15 @@ static bool pick_hedge(struct nc_stream *stream, uint64_t now_ns, struct nc_work
     return true;
 }
 
-static uint64_t rate_wait(struct nc_amst_link *link, uint64_t now_ns)
+static uint64_t rate_limit_delay_ns(struct nc_amst_link *link, uint64_t now_ns)
 {
     struct nc_amst *engine = link->engine;
-    uint64_t wait = nc_bucket_wait(&link->bucket, now_ns);
-    uint64_t pace_wait = nc_bucket_wait(&link->pace, now_ns);
+    uint64_t wait = nc_bucket_delay_ns(&link->bucket, now_ns);
+    uint64_t pace_wait = nc_bucket_delay_ns(&link->pace, now_ns);
     uint64_t engine_wait;
 
     (void)pthread_mutex_lock(&engine->lock);
-    engine_wait = nc_bucket_wait(&engine->bucket, now_ns);
+    engine_wait = nc_bucket_delay_ns(&engine->bucket, now_ns);
     (void)pthread_mutex_unlock(&engine->lock);
     wait = wait > pace_wait ? wait : pace_wait;
     return wait > engine_wait ? wait : engine_wait;
@@ -256,7 +257,7 @@ static void wait_until(struct search *search, uint64_t at_ns)
     search->why = NC_IDLE_LIMITED;
 }
 
-static bool pick_from(struct search *search, uint32_t class)
+static bool pick_from_class(struct search *search, uint32_t class)
 {
     struct nc_amst_link *link = search->stream->link;
     struct nc_amst_object *object = link->outgoing;
@@ -268,7 +269,7 @@ static bool pick_from(struct search *search, uint32_t class)
 
         if (object->paused || object->finished || object->aborted)
             continue;
-        wait = nc_bucket_wait(&object->bucket, search->now_ns);
+        wait = nc_bucket_delay_ns(&object->bucket, search->now_ns);
         if (wait != 0) {
             wait_until(search, search->now_ns + wait);
             continue;
@@ -276,7 +277,7 @@ static bool pick_from(struct search *search, uint32_t class)
         if (object->pipe != NULL
                 ? pick_pipe(search->stream, object, search->now_ns, search->work)
                 : pick_chunk(search->stream, object, search->now_ns, search->work)) {
-            rotate(link, object);
+            rotate_in_class(link, object);
             return true;
         }
     }
@@ -306,7 +307,7 @@ static bool pick_by_weight(struct search *search)
                 first = class;
         }
         start = link->served[first];
-        if (pick_from(search, first)) {
+        if (pick_from_class(search, first)) {
             link->backlogged |= 1u << first;
             link->virtual_now = start;
             return true;
@@ -326,7 +327,7 @@ static bool pick_control(struct search *search, bool held)
         link->borrowed = 0;
     else if (link->borrowed >= CONTROL_OVERDRAFT_BYTES)
         return false;
-    if (!pick_from(search, NC_AMST_CLASS_CONTROL))
+    if (!pick_from_class(search, NC_AMST_CLASS_CONTROL))
         return false;
     if (held) /* a pipe's size is not known yet: assume the maximum */
         link->borrowed += search->work->flight->bytes != 0 ? search->work->flight->bytes
@@ -336,7 +337,7 @@ static bool pick_control(struct search *search, bool held)
 
 static enum nc_idle find_work(struct search *search)
 {
-    uint64_t held = rate_wait(search->stream->link, search->now_ns);
+    uint64_t held = rate_limit_delay_ns(search->stream->link, search->now_ns);
 
     if (pick_control(search, held != 0))
         return NC_IDLE_EMPTY;
@@ -344,7 +345,7 @@ static enum nc_idle find_work(struct search *search)
         wait_until(search, search->now_ns + held);
         return NC_IDLE_LIMITED;
     }
-    if (!nc_pace_sends(search->stream))
+    if (!nc_pace_is_sender(search->stream))
         return search->why;
     if (pick_by_weight(search))
         return NC_IDLE_EMPTY;
@@ -365,7 +366,7 @@ enum nc_idle nc_schedule(struct nc_stream *stream, uint64_t now_ns, struct nc_wo
     *ret_wake_ns = 0;
     nc_pace_charge(stream);
     if (atomic_load(&stream->retiring)) {
-        if (stream->first_flight == NULL && !stream->said_bye)
+        if (stream->first_flight == NULL && !stream->bye_sent)
             ret_work->kind = NC_WORK_BYE;
         return NC_IDLE_EMPTY;
     }

@@ -12,14 +12,14 @@
 
 /* --- Lifecycle --- */
 
-void nc_stream_break(struct nc_stream *stream, int code, int os_errno)
+void nc_stream_close(struct nc_stream *stream, int code, int os_errno)
 {
     if (stream->broken)
         return;
     stream->broken = true;
     stream->lost_code = code;
     stream->lost_errno = os_errno;
-    nc_thread_ready(stream);
+    nc_thread_mark_ready(stream);
 }
 
 void nc_stream_free(struct nc_stream *stream)
@@ -33,16 +33,16 @@ void nc_stream_free(struct nc_stream *stream)
     free(stream);
 }
 
-static void opened(struct nc_stream *stream)
+static void mark_open(struct nc_stream *stream)
 {
     struct nc_amst_link *link = stream->link;
 
     stream->deadline_ns = 0;
     (void)pthread_mutex_lock(&link->lock);
     stream->state = NC_AMST_STREAM_OPEN;
-    nc_pace_share(link);
+    nc_pace_rebalance(link);
     nc_notice_post(link->engine, &stream->notice, NC_AMST_STREAM_UP, NC_ERR_OK, 0);
-    nc_pipe_acknowledge_again(link);
+    nc_pipe_resend_acks(link);
     (void)pthread_mutex_unlock(&link->lock);
 }
 
@@ -57,12 +57,12 @@ void nc_stream_start(struct nc_stream *stream)
 {
     bool initiator = stream->link->options.initiator != 0;
 
-    nc_thread_timer(stream->thread, stream->deadline_ns);
+    nc_thread_set_timer(stream->thread, stream->deadline_ns);
     if (awaits_hello(stream))
         return;
-    if (nc_stream_greet(stream, initiator ? NC_FRAME_HELLO : NC_FRAME_HELLO_ACK,
-                        stream->out.small) != NC_ERR_OK) {
-        nc_stream_break(stream, NC_ERR_SYSTEM, EIO);
+    if (nc_stream_build_hello(stream, initiator ? NC_FRAME_HELLO : NC_FRAME_HELLO_ACK,
+                              stream->out.small) != NC_ERR_OK) {
+        nc_stream_close(stream, NC_ERR_SYSTEM, EIO);
         return;
     }
     stream->out.part[0] =
@@ -70,7 +70,7 @@ void nc_stream_start(struct nc_stream *stream)
     stream->out.parts = 1;
     stream->out.active = true;
     if (!initiator)
-        opened(stream);
+        mark_open(stream);
 }
 
 /* --- Incoming frames --- */
@@ -83,7 +83,8 @@ bool nc_stream_full(struct nc_stream *stream)
     (void)pthread_mutex_lock(&stream->link->lock);
     /* Queued acks do not count on RDMA, where only reading reveals room to send them. */
     owed = stream->unanswered + (stream->channel == NULL ? stream->ack_count : 0);
-    stream->full = owed > NC_ACKS_HELD - NC_ACKS_FRAME || link->held > link->options.receive_window;
+    stream->full = owed > NC_MAX_QUEUED_ACKS - NC_MAX_ACKS_PER_FRAME ||
+                   link->held > link->options.receive_window;
     (void)pthread_mutex_unlock(&stream->link->lock);
     return stream->full;
 }
@@ -98,17 +99,17 @@ void nc_stream_receive(struct nc_stream *stream)
         nc_tcp_receive(stream);
 }
 
-static int bad(struct nc_stream *stream, int code)
+static int fail_on_bad_frame(struct nc_stream *stream, int code)
 {
     (void)pthread_mutex_lock(&stream->link->lock);
     stream->link->info.bad_frames++;
     (void)pthread_mutex_unlock(&stream->link->lock);
-    nc_stream_break(stream, code, 0);
+    nc_stream_close(stream, code, 0);
     return code;
 }
 
 /* Parse stream->in.header and check its type and sequence. Sets in.frame and in.want. */
-int nc_stream_expect(struct nc_stream *stream)
+int nc_stream_parse_header(struct nc_stream *stream)
 {
     struct nc_incoming *in = &stream->in;
     const struct nc_direction *receiving = &stream->receiving;
@@ -118,13 +119,13 @@ int nc_stream_expect(struct nc_stream *stream)
 
     if (nc_frame_read(in->header, stream->link->seed, stream->link->options.max_chunk, &in->frame,
                       &err) != NC_ERR_OK)
-        return bad(stream, NC_ERR_PROTOCOL);
+        return fail_on_bad_frame(stream, NC_ERR_PROTOCOL);
     encrypted = nc_stream_encrypts(stream, &in->frame);
     in->want = in->frame.wire_size + nc_frame_trailer_bytes(&in->frame, encrypted);
     if (greeting != (in->frame.type == NC_FRAME_HELLO_ACK || in->frame.type == NC_FRAME_HELLO) ||
         (in->frame.type == NC_FRAME_HELLO) != awaits_hello(stream) ||
         in->frame.stream != stream->id)
-        return bad(stream, NC_ERR_PROTOCOL);
+        return fail_on_bad_frame(stream, NC_ERR_PROTOCOL);
     /* Reject a sender that uses a key beyond its limits. */
     if (in->frame.epoch == receiving->epoch && in->frame.sequence == receiving->sequence &&
         (!encrypted ||
@@ -133,10 +134,10 @@ int nc_stream_expect(struct nc_stream *stream)
     if (encrypted && in->frame.epoch == receiving->epoch + 1 && in->frame.sequence == 0 &&
         receiving->sequence > 0)
         return NC_ERR_OK;
-    return bad(stream, NC_ERR_PROTOCOL);
+    return fail_on_bad_frame(stream, NC_ERR_PROTOCOL);
 }
 
-static int take_acks(struct nc_stream *stream, const uint8_t *payload)
+static int handle_acks(struct nc_stream *stream, const uint8_t *payload)
 {
     size_t count = stream->in.frame.wire_size / NC_FRAME_ACK_BYTES;
     uint64_t now = nc_now_ns();
@@ -152,10 +153,10 @@ static int take_acks(struct nc_stream *stream, const uint8_t *payload)
             nc_link_acknowledge(stream, &ack, now);
     }
     (void)pthread_mutex_unlock(&stream->link->lock);
-    return code == NC_ERR_OK ? code : bad(stream, NC_ERR_PROTOCOL);
+    return code == NC_ERR_OK ? code : fail_on_bad_frame(stream, NC_ERR_PROTOCOL);
 }
 
-int nc_stream_take(struct nc_stream *stream, const uint8_t *header, uint8_t *payload)
+int nc_stream_handle_frame(struct nc_stream *stream, const uint8_t *header, uint8_t *payload)
 {
     const struct nc_frame *frame = &stream->in.frame;
     uint8_t greeting[NC_FRAME_HELLO_BYTES];
@@ -165,17 +166,17 @@ int nc_stream_take(struct nc_stream *stream, const uint8_t *header, uint8_t *pay
         memcpy(greeting, header, NC_FRAME_HEADER_BYTES);
         memcpy(greeting + NC_FRAME_HEADER_BYTES, payload,
                NC_FRAME_HELLO_PAYLOAD_BYTES + NC_CRYPTO_TAG_BYTES);
-        if (nc_stream_check_greeting(stream, greeting, frame->type, NULL) != NC_ERR_OK)
-            return bad(stream, NC_ERR_DENIED);
+        if (nc_stream_verify_hello(stream, greeting, frame->type, NULL) != NC_ERR_OK)
+            return fail_on_bad_frame(stream, NC_ERR_DENIED);
         if (frame->type == NC_FRAME_HELLO)
             nc_stream_start(stream);
         else
-            opened(stream);
+            mark_open(stream);
         return NC_ERR_OK;
     }
     code = nc_stream_unseal(stream, header, payload);
     if (code != NC_ERR_OK)
-        return bad(stream, code);
+        return fail_on_bad_frame(stream, code);
     switch (frame->type) {
     case NC_FRAME_DATA:
     case NC_FRAME_ZERO:
@@ -183,21 +184,21 @@ int nc_stream_take(struct nc_stream *stream, const uint8_t *header, uint8_t *pay
         return atomic_load(&stream->killed);
     case NC_FRAME_SEGMENT:
         if (nc_crc32(0, payload, frame->raw_size) != get32(payload + frame->raw_size))
-            return bad(stream, NC_ERR_INTEGRITY);
+            return fail_on_bad_frame(stream, NC_ERR_INTEGRITY);
         if (nc_receive_segment(stream, frame, payload) != NC_ERR_OK)
-            return bad(stream, NC_ERR_PROTOCOL);
+            return fail_on_bad_frame(stream, NC_ERR_PROTOCOL);
         return NC_ERR_OK;
     case NC_FRAME_END:
         if (nc_receive_segment(stream, frame, NULL) != NC_ERR_OK)
-            return bad(stream, NC_ERR_PROTOCOL);
+            return fail_on_bad_frame(stream, NC_ERR_PROTOCOL);
         return NC_ERR_OK;
     case NC_FRAME_ACK:
-        return take_acks(stream, payload);
+        return handle_acks(stream, payload);
     case NC_FRAME_BYE:
-        stream->heard_bye = true;
+        stream->bye_received = true;
         atomic_store(&stream->retiring, true);
         return NC_ERR_OK;
     default:
-        return bad(stream, NC_ERR_PROTOCOL);
+        return fail_on_bad_frame(stream, NC_ERR_PROTOCOL);
     }
 }

@@ -24,7 +24,7 @@
 /* Read limit per turn, for fairness among a thread's streams. */
 #define MAX_BYTES_PER_TURN (2u * 1024 * 1024)
 
-static int set(int fd, int level, int name, int value)
+static int set_int_option(int fd, int level, int name, int value)
 {
     return setsockopt(fd, level, name, &value, sizeof value);
 }
@@ -35,11 +35,13 @@ int nc_tcp_prepare(int fd, struct nc_err *err)
 
     if (flags < 0 || fcntl(fd, F_SETFL, flags | O_NONBLOCK) != 0)
         return nc_err_set(err, NC_ERR_INVALID, errno, "invalid socket descriptor");
-    if (set(fd, IPPROTO_TCP, TCP_NODELAY, 1) != 0)
+    if (set_int_option(fd, IPPROTO_TCP, TCP_NODELAY, 1) != 0)
         return nc_err_set(err, NC_ERR_INVALID, errno, "descriptor is not a TCP socket");
-    if (set(fd, IPPROTO_TCP, TCP_NOTSENT_LOWAT, NC_TCP_LOWAT_BYTES) != 0 ||
-        set(fd, SOL_SOCKET, SO_KEEPALIVE, 1) != 0 || set(fd, IPPROTO_TCP, TCP_KEEPIDLE, 4) != 0 ||
-        set(fd, IPPROTO_TCP, TCP_KEEPINTVL, 2) != 0 || set(fd, IPPROTO_TCP, TCP_KEEPCNT, 3) != 0)
+    if (set_int_option(fd, IPPROTO_TCP, TCP_NOTSENT_LOWAT, NC_TCP_LOWAT_BYTES) != 0 ||
+        set_int_option(fd, SOL_SOCKET, SO_KEEPALIVE, 1) != 0 ||
+        set_int_option(fd, IPPROTO_TCP, TCP_KEEPIDLE, 4) != 0 ||
+        set_int_option(fd, IPPROTO_TCP, TCP_KEEPINTVL, 2) != 0 ||
+        set_int_option(fd, IPPROTO_TCP, TCP_KEEPCNT, 3) != 0)
         return nc_err_set(err, NC_ERR_SYSTEM, errno, "cannot set socket options");
     return NC_ERR_OK;
 }
@@ -48,8 +50,9 @@ bool nc_tcp_is_dead(const struct tcp_info *info, uint64_t now_ns, uint64_t *sile
 {
     /* A zero-window probe, or data sent after the last ack. Probes and retransmissions back off, so
      * an old ack alone proves nothing. */
-    bool awaits_ack = info->tcpi_probes > 0 ||
-                 (info->tcpi_unacked > 0 && info->tcpi_last_ack_recv > info->tcpi_last_data_sent);
+    bool awaits_ack =
+        info->tcpi_probes > 0 ||
+        (info->tcpi_unacked > 0 && info->tcpi_last_ack_recv > info->tcpi_last_data_sent);
 
     if (!awaits_ack)
         *silent_ns = 0;
@@ -60,13 +63,13 @@ bool nc_tcp_is_dead(const struct tcp_info *info, uint64_t now_ns, uint64_t *sile
            info->tcpi_last_ack_recv >= DEAD_PEER_TIMEOUT_MS;
 }
 
-void nc_tcp_look(struct nc_stream *stream, uint64_t now_ns)
+void nc_tcp_check_liveness(struct nc_stream *stream, uint64_t now_ns)
 {
     struct tcp_info info;
     socklen_t size = sizeof info;
     int queued_bytes = 0;
 
-    stream->look_ns = 0;
+    stream->liveness_check_ns = 0;
     memset(&info, 0, sizeof info);
     if (getsockopt(stream->fd, IPPROTO_TCP, TCP_INFO, &info, &size) != 0 ||
         ioctl(stream->fd, SIOCOUTQ, &queued_bytes) != 0 || queued_bytes == 0) {
@@ -76,15 +79,15 @@ void nc_tcp_look(struct nc_stream *stream, uint64_t now_ns)
     /* If a full local queue dropped a packet and no ack is due, Linux retries only after 200 ms,
      * stalling the byte stream on all connections. Setting TCP_NODELAY forces a push. */
     if (info.tcpi_notsent_bytes > 0 && info.tcpi_unacked <= 1)
-        (void)set(stream->fd, IPPROTO_TCP, TCP_NODELAY, 1);
-    stream->look_ns =
-        now_ns +
-        (info.tcpi_last_data_sent < IDLE_CHECK_INTERVAL_MS ? CHECK_INTERVAL_NS : IDLE_CHECK_INTERVAL_MS * UINT64_C(1000000));
+        (void)set_int_option(stream->fd, IPPROTO_TCP, TCP_NODELAY, 1);
+    stream->liveness_check_ns = now_ns + (info.tcpi_last_data_sent < IDLE_CHECK_INTERVAL_MS
+                                              ? CHECK_INTERVAL_NS
+                                              : IDLE_CHECK_INTERVAL_MS * UINT64_C(1000000));
     if (nc_tcp_is_dead(&info, now_ns, &stream->silent_ns))
-        nc_stream_break(stream, NC_ERR_CLOSED, ETIMEDOUT);
+        nc_stream_close(stream, NC_ERR_CLOSED, ETIMEDOUT);
 }
 
-bool nc_tcp_roomy(const struct nc_stream *stream)
+bool nc_tcp_can_send(const struct nc_stream *stream)
 {
     int unsent = 0;
 
@@ -99,7 +102,7 @@ void nc_tcp_pace(int fd, uint64_t rate, uint32_t lowat)
 
     /* Errors are ignored: they occur only on a closing socket. */
     (void)setsockopt(fd, SOL_SOCKET, SO_MAX_PACING_RATE, &pace, sizeof pace);
-    (void)set(fd, IPPROTO_TCP, TCP_NOTSENT_LOWAT, (int)lowat);
+    (void)set_int_option(fd, IPPROTO_TCP, TCP_NOTSENT_LOWAT, (int)lowat);
 }
 
 /* Send the pending frame with sendmsg. On loopback, sendfile from a memfd reached two thirds of the
@@ -125,7 +128,7 @@ static int send_parts(struct nc_stream *stream)
                 continue;
             if (errno == EAGAIN || errno == EWOULDBLOCK)
                 return 0;
-            nc_stream_break(stream, NC_ERR_CLOSED, errno);
+            nc_stream_close(stream, NC_ERR_CLOSED, errno);
             return -1;
         }
         (void)atomic_fetch_add_explicit(&stream->wire_sent_bytes, (uint64_t)sent,
@@ -141,22 +144,22 @@ static int send_parts(struct nc_stream *stream)
 }
 
 /* Copy an aborted object's unsent content into a slab, and release the object. */
-static int let_go(struct nc_stream *stream)
+static int detach_from_object(struct nc_stream *stream)
 {
     struct nc_outgoing *out = &stream->out;
-    struct nc_amst_object *object = out->lender;
+    struct nc_amst_object *object = out->pinned_object;
 
-    out->slab = nc_slab_take(stream->thread);
+    out->slab = nc_slab_alloc(stream->thread);
     if (out->slab != NULL) {
         memcpy(out->slab, out->part[1].iov_base, out->part[1].iov_len);
         out->part[1].iov_base = out->slab;
     }
-    out->lender = NULL;
+    out->pinned_object = NULL;
     (void)pthread_mutex_lock(&stream->link->lock);
     nc_object_release(object);
     (void)pthread_mutex_unlock(&stream->link->lock);
     if (out->slab == NULL) {
-        nc_stream_break(stream, NC_ERR_MEMORY, ENOMEM);
+        nc_stream_close(stream, NC_ERR_MEMORY, ENOMEM);
         return -1;
     }
     return 1;
@@ -168,46 +171,46 @@ int nc_tcp_send(struct nc_stream *stream)
     bool aborted;
     int sent;
 
-    if (out->lender != NULL) {
+    if (out->pinned_object != NULL) {
         (void)pthread_mutex_lock(&stream->link->lock);
-        aborted = out->lender->aborted;
+        aborted = out->pinned_object->aborted;
         (void)pthread_mutex_unlock(&stream->link->lock);
-        if (aborted && let_go(stream) < 0)
+        if (aborted && detach_from_object(stream) < 0)
             return -1;
     }
     sent = send_parts(stream);
-    if (stream->look_ns == 0) {
-        stream->look_ns = nc_now_ns() + CHECK_INTERVAL_NS;
-        nc_thread_timer(stream->thread, stream->look_ns);
+    if (stream->liveness_check_ns == 0) {
+        stream->liveness_check_ns = nc_now_ns() + CHECK_INTERVAL_NS;
+        nc_thread_set_timer(stream->thread, stream->liveness_check_ns);
     }
-    if (sent == 1 && out->lender != NULL) {
+    if (sent == 1 && out->pinned_object != NULL) {
         (void)pthread_mutex_lock(&stream->link->lock);
-        nc_object_release(out->lender);
+        nc_object_release(out->pinned_object);
         (void)pthread_mutex_unlock(&stream->link->lock);
-        out->lender = NULL;
+        out->pinned_object = NULL;
     }
     return sent;
 }
 
-static void ended(struct nc_stream *stream, int os_errno)
+static void handle_disconnect(struct nc_stream *stream, int os_errno)
 {
-    bool graceful = stream->said_bye && stream->heard_bye && os_errno == 0;
+    bool graceful = stream->bye_sent && stream->bye_received && os_errno == 0;
 
-    nc_stream_break(stream, graceful ? NC_ERR_OK : NC_ERR_CLOSED, os_errno);
+    nc_stream_close(stream, graceful ? NC_ERR_OK : NC_ERR_CLOSED, os_errno);
 }
 
-static uint8_t *payload_of(struct nc_incoming *in)
+static uint8_t *payload_buffer(struct nc_incoming *in)
 {
     return in->arrival != NULL ? in->arrival->payload : in->small;
 }
 
 /* Handle a fully received frame. Returns false if the stream failed. */
-static bool complete(struct nc_stream *stream, const uint8_t *next_header, size_t next_have)
+static bool finish_frame(struct nc_stream *stream, const uint8_t *next_header, size_t next_have)
 {
     struct nc_incoming *in = &stream->in;
-    int code = nc_stream_take(stream, in->header, payload_of(in));
+    int code = nc_stream_handle_frame(stream, in->header, payload_buffer(in));
 
-    nc_arrival_give(stream->link->engine, in->arrival);
+    nc_arrival_free(stream->link->engine, in->arrival);
     in->arrival = NULL;
     in->want = in->have = 0;
     in->header_have = next_have;
@@ -224,7 +227,7 @@ void nc_tcp_receive(struct nc_stream *stream)
     while (budget > 0 && !stream->broken && !nc_stream_full(stream)) {
         bool header = in->header_have < NC_FRAME_HEADER_BYTES;
         struct iovec parts[2] = {
-            {.iov_base = header ? in->header + in->header_have : payload_of(in) + in->have,
+            {.iov_base = header ? in->header + in->header_have : payload_buffer(in) + in->have,
              .iov_len = header ? NC_FRAME_HEADER_BYTES - in->header_have : in->want - in->have},
             {.iov_base = next, .iov_len = sizeof next},
         };
@@ -239,7 +242,7 @@ void nc_tcp_receive(struct nc_stream *stream)
             return;
         }
         if (got <= 0) {
-            ended(stream, got < 0 ? errno : 0);
+            handle_disconnect(stream, got < 0 ? errno : 0);
             return;
         }
         taken = (size_t)got;
@@ -251,23 +254,23 @@ void nc_tcp_receive(struct nc_stream *stream)
             size_t here = parts[0].iov_len < taken ? parts[0].iov_len : taken;
 
             in->have += here;
-            if (in->have == in->want && !complete(stream, next, taken - here))
+            if (in->have == in->want && !finish_frame(stream, next, taken - here))
                 return;
         }
         while (in->header_have == NC_FRAME_HEADER_BYTES && in->have == in->want) {
-            if (in->want == 0 && nc_stream_expect(stream) != NC_ERR_OK)
+            if (in->want == 0 && nc_stream_parse_header(stream) != NC_ERR_OK)
                 return;
             if (in->want > sizeof in->small && in->arrival == NULL) {
-                in->arrival = nc_arrival_take(stream->link->engine, in->want);
+                in->arrival = nc_arrival_alloc(stream->link->engine, in->want);
                 if (in->arrival == NULL) {
-                    nc_stream_break(stream, NC_ERR_MEMORY, ENOMEM);
+                    nc_stream_close(stream, NC_ERR_MEMORY, ENOMEM);
                     return;
                 }
             }
             if (in->want > 0)
                 break;
             /* A frame without payload, on a link that does not encrypt. */
-            if (!complete(stream, next, 0))
+            if (!finish_frame(stream, next, 0))
                 return;
         }
     }
@@ -277,7 +280,7 @@ void nc_tcp_receive(struct nc_stream *stream)
 
 /* Return BBR's RTT without queueing, or 0 for other algorithms. Only BBR measures it, by draining
  * its queue every ten seconds (draft-ietf-ccwg-bbr, 5.3.4). */
-static uint32_t base_rtt(int fd, const char *congestion)
+static uint32_t base_rtt_us(int fd, const char *congestion)
 {
     union tcp_cc_info info;
     socklen_t size = sizeof info;
@@ -290,7 +293,7 @@ static uint32_t base_rtt(int fd, const char *congestion)
     return info.bbr.bbr_min_rtt == UINT32_MAX ? 0 : info.bbr.bbr_min_rtt;
 }
 
-static void describe(struct nc_stream *stream, struct nc_amst_stream_info *ret_info)
+static void fill_tcp_stats(struct nc_stream *stream, struct nc_amst_stream_info *ret_info)
 {
     struct tcp_info info;
     socklen_t size = sizeof info;
@@ -321,7 +324,7 @@ static void describe(struct nc_stream *stream, struct nc_amst_stream_info *ret_i
     size = sizeof ret_info->congestion;
     if (getsockopt(stream->fd, IPPROTO_TCP, TCP_CONGESTION, ret_info->congestion, &size) != 0)
         ret_info->congestion[0] = '\0';
-    ret_info->base_rtt_us = base_rtt(stream->fd, ret_info->congestion);
+    ret_info->base_rtt_us = base_rtt_us(stream->fd, ret_info->congestion);
 }
 
 void nc_amst_link_streams(struct nc_amst_link *link, struct nc_amst_stream_info *ret_streams,
@@ -345,7 +348,7 @@ void nc_amst_link_streams(struct nc_amst_link *link, struct nc_amst_stream_info 
         info->wire_received_bytes = atomic_load(&stream->wire_received_bytes);
         info->in_flight_bytes = stream->in_flight_bytes;
         if (stream->channel == NULL)
-            describe(stream, info);
+            fill_tcp_stats(stream, info);
     }
     *ret_count = count;
     (void)pthread_mutex_unlock(&link->lock);

@@ -22,12 +22,12 @@ static uint8_t *map_slab(void)
     return slab != MAP_FAILED ? slab : NULL;
 }
 
-uint8_t *nc_slab_take(struct nc_thread *thread)
+uint8_t *nc_slab_alloc(struct nc_thread *thread)
 {
     return thread->spares > 0 ? thread->spare[--thread->spares] : map_slab();
 }
 
-void nc_slab_give(struct nc_thread *thread, uint8_t *slab)
+void nc_slab_free(struct nc_thread *thread, uint8_t *slab)
 {
     if (slab == NULL)
         return;
@@ -39,27 +39,27 @@ void nc_slab_give(struct nc_thread *thread, uint8_t *slab)
 
 /* --- Scratch buffers --- */
 
-uint8_t *nc_desk_work(struct nc_desk *desk, enum nc_work_area area)
+uint8_t *nc_scratch_buffer(struct nc_scratch *scratch, enum nc_work_area area)
 {
-    if (desk->work[area] == NULL)
-        desk->work[area] = map_slab();
-    return desk->work[area];
+    if (scratch->work[area] == NULL)
+        scratch->work[area] = map_slab();
+    return scratch->work[area];
 }
 
-struct nc_codec *nc_desk_codec(struct nc_desk *desk)
+struct nc_codec *nc_scratch_codec(struct nc_scratch *scratch)
 {
-    if (desk->codec == NULL)
-        (void)nc_codec_open(&desk->codec, NULL);
-    return desk->codec;
+    if (scratch->codec == NULL)
+        (void)nc_codec_open(&scratch->codec, NULL);
+    return scratch->codec;
 }
 
-void nc_desk_clear(struct nc_desk *desk)
+void nc_scratch_free(struct nc_scratch *scratch)
 {
     for (size_t area = 0; area < NC_WORKS; area++) {
-        if (desk->work[area] != NULL)
-            (void)munmap(desk->work[area], NC_SLAB_BYTES);
+        if (scratch->work[area] != NULL)
+            (void)munmap(scratch->work[area], NC_SLAB_BYTES);
     }
-    nc_codec_close(desk->codec);
+    nc_codec_close(scratch->codec);
 }
 
 /* --- Threads --- */
@@ -83,7 +83,7 @@ void nc_thread_wake(struct nc_thread *thread)
     (void)eventfd_write(thread->wake_fd, 1);
 }
 
-void nc_thread_ready(struct nc_stream *stream)
+void nc_thread_mark_ready(struct nc_stream *stream)
 {
     struct nc_thread *thread = stream->thread;
 
@@ -98,14 +98,14 @@ void nc_thread_ready(struct nc_stream *stream)
     thread->ready_last = stream;
 }
 
-void nc_thread_timer(struct nc_thread *thread, uint64_t at_ns)
+void nc_thread_set_timer(struct nc_thread *thread, uint64_t at_ns)
 {
     if (at_ns != 0 && (thread->next_timer_ns == 0 || at_ns < thread->next_timer_ns))
         thread->next_timer_ns = at_ns;
 }
 
 /* Subscribe only to events that the stream can handle now; epoll is level-triggered. */
-static void watch(struct nc_stream *stream)
+static void update_epoll_mask(struct nc_stream *stream)
 {
     struct epoll_event event = {.data.ptr = &stream->watch};
 
@@ -119,7 +119,7 @@ static void watch(struct nc_stream *stream)
     stream->watched = event.events;
 }
 
-static void adopt(struct nc_thread *thread, struct nc_stream *stream)
+static void adopt_stream(struct nc_thread *thread, struct nc_stream *stream)
 {
     struct epoll_event event = {.events = EPOLLIN | EPOLLRDHUP, .data.ptr = &stream->watch};
 
@@ -127,19 +127,19 @@ static void adopt(struct nc_thread *thread, struct nc_stream *stream)
     stream->next_in_thread = thread->all;
     thread->all = stream;
     if (epoll_ctl(thread->epoll_fd, EPOLL_CTL_ADD, stream->fd, &event) != 0)
-        nc_stream_break(stream, NC_ERR_SYSTEM, errno);
+        nc_stream_close(stream, NC_ERR_SYSTEM, errno);
     else
         nc_stream_start(stream);
-    nc_thread_ready(stream);
+    nc_thread_mark_ready(stream);
 }
 
 /* Adopt new streams and queue those that were kicked. */
-static void collect(struct nc_thread *thread)
+static void collect_streams(struct nc_thread *thread)
 {
     struct nc_stream *added;
     struct nc_stream *next;
 
-    thread->restless = false;
+    thread->skip_sleep = false;
     (void)pthread_mutex_lock(&thread->lock);
     added = thread->added;
     thread->added = NULL;
@@ -148,12 +148,12 @@ static void collect(struct nc_thread *thread)
 
         thread->kicked = stream->next_kicked;
         stream->kicked = false;
-        nc_thread_ready(stream);
+        nc_thread_mark_ready(stream);
     }
     (void)pthread_mutex_unlock(&thread->lock);
     for (; added != NULL; added = next) {
         next = added->next_in_thread;
-        adopt(thread, added);
+        adopt_stream(thread, added);
     }
 }
 
@@ -174,7 +174,7 @@ static void close_pipes(struct nc_thread *thread)
     }
 }
 
-static void take_events(struct nc_thread *thread, const struct epoll_event *events, int count)
+static void handle_events(struct nc_thread *thread, const struct epoll_event *events, int count)
 {
     for (int i = 0; i < count; i++) {
         const struct nc_watch *watch = events[i].data.ptr;
@@ -186,18 +186,18 @@ static void take_events(struct nc_thread *thread, const struct epoll_event *even
             (void)eventfd_read(thread->wake_fd, &ignored);
             break;
         case NC_WATCH_PIPE:
-            nc_pipe_event(watch->subject);
+            nc_pipe_handle_event(watch->subject);
             break;
         case NC_WATCH_STREAM:
             stream = watch->subject;
             /* Reading is paused, so the hang-up would otherwise go unnoticed. */
             if (stream->full && (events[i].events & (EPOLLHUP | EPOLLERR)) != 0)
-                nc_stream_break(stream, NC_ERR_CLOSED, 0);
+                nc_stream_close(stream, NC_ERR_CLOSED, 0);
             if ((events[i].events & (EPOLLIN | EPOLLRDHUP | EPOLLHUP | EPOLLERR)) != 0)
                 stream->readable = true;
             if ((events[i].events & (EPOLLOUT | EPOLLHUP | EPOLLERR)) != 0)
                 stream->blocked = false;
-            nc_thread_ready(stream);
+            nc_thread_mark_ready(stream);
             break;
         }
     }
@@ -211,21 +211,21 @@ static void run_timers(struct nc_thread *thread, uint64_t now_ns)
     for (struct nc_stream *stream = thread->all; stream != NULL; stream = stream->next_in_thread) {
         if (stream->deadline_ns != 0 && stream->deadline_ns <= now_ns) {
             stream->deadline_ns = 0;
-            nc_stream_break(stream, NC_ERR_TIMEOUT, ETIMEDOUT);
+            nc_stream_close(stream, NC_ERR_TIMEOUT, ETIMEDOUT);
         }
         if (stream->wake_ns != 0 && stream->wake_ns <= now_ns) {
             stream->wake_ns = 0;
-            nc_thread_ready(stream);
+            nc_thread_mark_ready(stream);
         }
-        if (stream->look_ns != 0 && stream->look_ns <= now_ns)
-            nc_tcp_look(stream, now_ns);
-        nc_thread_timer(thread, stream->deadline_ns);
-        nc_thread_timer(thread, stream->wake_ns);
-        nc_thread_timer(thread, stream->look_ns);
+        if (stream->liveness_check_ns != 0 && stream->liveness_check_ns <= now_ns)
+            nc_tcp_check_liveness(stream, now_ns);
+        nc_thread_set_timer(thread, stream->deadline_ns);
+        nc_thread_set_timer(thread, stream->wake_ns);
+        nc_thread_set_timer(thread, stream->liveness_check_ns);
     }
 }
 
-static void not_ready(struct nc_stream *stream)
+static void remove_from_ready_queue(struct nc_stream *stream)
 {
     struct nc_thread *thread = stream->thread;
     struct nc_stream *before = NULL;
@@ -246,11 +246,11 @@ static void not_ready(struct nc_stream *stream)
     stream->ready = false;
 }
 
-static void bury(struct nc_stream *stream)
+static void remove_stream(struct nc_stream *stream)
 {
     struct nc_thread *thread = stream->thread;
 
-    not_ready(stream);
+    remove_from_ready_queue(stream);
     for (struct nc_stream **at = &thread->all; *at != NULL; at = &(*at)->next_in_thread) {
         if (*at == stream) {
             *at = stream->next_in_thread;
@@ -258,27 +258,27 @@ static void bury(struct nc_stream *stream)
         }
     }
     (void)epoll_ctl(thread->epoll_fd, EPOLL_CTL_DEL, stream->fd, NULL);
-    nc_link_stream_gone(stream);
+    nc_link_remove_stream(stream);
 }
 
 /* Run one turn of a stream: receive, then send at most one frame, for fairness. */
-static void serve(struct nc_stream *stream)
+static void serve_stream(struct nc_stream *stream)
 {
     int killed = atomic_load(&stream->killed);
 
     if (killed != NC_ERR_OK)
-        nc_stream_break(stream, killed, 0);
+        nc_stream_close(stream, killed, 0);
     if (!stream->broken && stream->readable)
         nc_stream_receive(stream);
     if (!stream->broken && !stream->blocked)
         nc_stream_transmit(stream);
     if (stream->broken) {
-        bury(stream);
+        remove_stream(stream);
         return;
     }
     if (stream->readable && !stream->full)
-        nc_thread_ready(stream);
-    watch(stream);
+        nc_thread_mark_ready(stream);
+    update_epoll_mask(stream);
 }
 
 static void serve_ready(struct nc_thread *thread)
@@ -296,15 +296,15 @@ static void serve_ready(struct nc_thread *thread)
         if (thread->ready_first == NULL)
             thread->ready_last = NULL;
         stream->ready = false;
-        serve(stream);
+        serve_stream(stream);
     }
 }
 
-static int patience_ms(const struct nc_thread *thread)
+static int epoll_timeout_ms(const struct nc_thread *thread)
 {
     uint64_t now;
 
-    if (thread->ready_first != NULL || thread->restless)
+    if (thread->ready_first != NULL || thread->skip_sleep)
         return 0;
     if (thread->next_timer_ns == 0)
         return -1;
@@ -320,7 +320,7 @@ void *nc_thread_run(void *argument)
     struct epoll_event events[MAX_EVENTS];
 
     while (!atomic_load(&thread->engine->closing)) {
-        int timeout_ms = patience_ms(thread);
+        int timeout_ms = epoll_timeout_ms(thread);
         uint64_t began = timeout_ms != 0 ? nc_now_ns() : 0;
         int count = epoll_wait(thread->epoll_fd, events, MAX_EVENTS, timeout_ms);
 
@@ -328,16 +328,16 @@ void *nc_thread_run(void *argument)
             (void)atomic_fetch_add_explicit(&thread->idle_ns, nc_now_ns() - began,
                                             memory_order_relaxed);
         if (count > 0)
-            take_events(thread, events, count);
-        collect(thread);
+            handle_events(thread, events, count);
+        collect_streams(thread);
         close_pipes(thread);
         run_timers(thread, nc_now_ns());
         serve_ready(thread);
     }
-    collect(thread);
+    collect_streams(thread);
     while (thread->all != NULL) {
-        nc_stream_break(thread->all, NC_ERR_CLOSED, 0);
-        bury(thread->all);
+        nc_stream_close(thread->all, NC_ERR_CLOSED, 0);
+        remove_stream(thread->all);
     }
     close_pipes(thread);
     return NULL;
